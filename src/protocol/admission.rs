@@ -18,11 +18,12 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ed25519_dalek::{Signature as Ed25519, Signer as _, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PublicKey, text_serde};
 use crate::member::{Member, is_base_url};
+use crate::signing::SecretKey;
+pub use crate::signing::Signature;
 use crate::time::WallTime;
 
 /// Most addresses in an invitation.
@@ -32,10 +33,6 @@ pub const FORMAT: &str = "gcdn1";
 const INVITED: &[u8] = b"gossip-cdn: this key invites to the network";
 const ADMITTED: &[u8] = b"gossip-cdn: this node was invited to the network";
 const EXPELLED: &[u8] = b"gossip-cdn: this node is expelled from the network";
-
-/// An Ed25519 signature.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Signature(pub [u8; 64]);
 
 /// What the network's key has signed of an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -241,7 +238,7 @@ impl Terms {
     const BYTES: usize = 108;
 
     fn are_of(&self, network: PublicKey) -> bool {
-        is_signed(network, &invited(network, self.key, self.until, self.nodes), self.by_network)
+        network.has_signed(&invited(network, self.key, self.until, self.nodes), self.by_network)
     }
 
     fn to_bytes(self) -> [u8; Self::BYTES] {
@@ -269,7 +266,7 @@ impl Admission {
 
     /// Whether it admits the node with that key to that network.
     pub fn admits(&self, network: PublicKey, node: PublicKey) -> bool {
-        self.terms.are_of(network) && is_signed(self.terms.key, &admitted(network, node), self.by_invitation)
+        self.terms.are_of(network) && self.terms.key.has_signed(&admitted(network, node), self.by_invitation)
     }
 
     /// Whether a newcomer may join now. `others` are the members that the receiver knows.
@@ -316,20 +313,6 @@ impl FromStr for Admission {
     }
 }
 
-impl fmt::Display for Signature {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&URL_SAFE_NO_PAD.encode(self.0))
-    }
-}
-
-impl FromStr for Signature {
-    type Err = BadInvitation;
-
-    fn from_str(text: &str) -> Result<Self, BadInvitation> {
-        decoded(text).map(Self)
-    }
-}
-
 impl Expulsion {
     const BYTES: usize = Admission::BYTES + 64;
 }
@@ -349,7 +332,6 @@ impl FromStr for Expulsion {
     }
 }
 
-text_serde!(Signature);
 text_serde!(Admission);
 text_serde!(Expulsion);
 
@@ -366,7 +348,7 @@ impl Proof {
             Self::Admitted(admission) => admission.admits(network, node),
             Self::Expelled(expulsion) => {
                 expulsion.admission.admits(network, node)
-                    && is_signed(network, &[EXPELLED, &network.0, &node.0].concat(), expulsion.by_network)
+                    && network.has_signed(&[EXPELLED, &network.0, &node.0].concat(), expulsion.by_network)
             }
         }
     }
@@ -381,16 +363,11 @@ fn admitted(network: PublicKey, node: PublicKey) -> Vec<u8> {
 }
 
 fn public(secret: &[u8; 32]) -> PublicKey {
-    PublicKey(SigningKey::from_bytes(secret).verifying_key().to_bytes())
+    SecretKey::from(*secret).public()
 }
 
 fn sign(secret: &[u8; 32], said: &[u8]) -> Signature {
-    Signature(SigningKey::from_bytes(secret).sign(said).to_bytes())
-}
-
-/// Strictly: other ways to verify differ in some signatures, and nodes must not disagree.
-fn is_signed(by: PublicKey, said: &[u8], signature: Signature) -> bool {
-    VerifyingKey::from_bytes(&by.0).is_ok_and(|key| key.verify_strict(said, &Ed25519::from_bytes(&signature.0)).is_ok())
+    SecretKey::from(*secret).sign(said)
 }
 
 fn decoded<const N: usize>(text: &str) -> Result<[u8; N], BadInvitation> {

@@ -33,7 +33,7 @@
 //!
 //! | values | state machines | interfaces |
 //! |---|---|---|
-//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`admission`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
+//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`signing`], [`admission`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
 
 pub mod admission;
 pub mod history;
@@ -53,6 +53,7 @@ pub mod receipts;
 pub mod reconciliation;
 pub mod record;
 pub mod records;
+pub mod signing;
 pub mod sketch;
 pub mod snapshot;
 pub mod spread;
