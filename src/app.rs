@@ -23,7 +23,7 @@ use actix_web::App;
 use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
-use gossip_cdn_protocol::admission::{Entry, NetworkSecret};
+use gossip_cdn_protocol::admission::{Entry, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
 use gossip_cdn_shell::certificate::Certificate;
 use gossip_cdn_shell::events::Streams;
@@ -263,7 +263,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
         heartbeats: lan.is_some(),
         found: config.found,
         voters: config.voters,
-        papers: store.identity().papers,
+        papers: store.identity().credentials(),
     };
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
@@ -290,7 +290,7 @@ async fn open(config: &NodeConfig, address: SocketAddr) -> Result<(Store, Writer
         cache_bytes: config.cache_bytes,
         reserve: config.reserve,
         fresh_key: clock::entropy()?,
-        restored: config.restored,
+        new_key: config.new_key,
         entry: entry(config)?,
     };
     let opening = spawn_blocking(move || Store::open(&dir, options));
@@ -300,7 +300,7 @@ async fn open(config: &NodeConfig, address: SocketAddr) -> Result<(Store, Writer
 /// How the node comes into a closed network, if it is to.
 fn entry(config: &NodeConfig) -> std::io::Result<Option<Entry>> {
     let invited = config.invitation().cloned().map(Entry::Invited);
-    let founded = || config.closed.then(|| clock::entropy().map(|secret| Entry::Found(NetworkSecret(secret)))).transpose();
+    let founded = || config.closed.then(|| clock::entropy().map(|secret| Entry::Found(OwnerKey::of_founder(secret)))).transpose();
     invited.map_or_else(founded, |invited| Ok(Some(invited)))
 }
 
@@ -369,7 +369,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
         let identity = node::Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
         let (members, contacts) = (read.members()?, read.contacts()?);
         let seed = clock::entropy().map_err(|error| StoreFault(error.to_string()))?;
-        let core = node::Config { papers: read.identity().papers, ..core.clone() };
+        let core = node::Config { papers: read.identity().credentials(), ..core.clone() };
         Node::new(core, identity, members, contacts, read.clone(), seed, clock.now())
     };
     let lan = lan.map(Lan::start).transpose().map_err(|error| StoreFault(format!("cannot use the local network: {error}")))?;

@@ -10,6 +10,7 @@
 //! | `cli/client.rs`, `cli/trust.rs` | HTTP to a node; TLS to a node behind a proxy |
 //! | `cli/put.rs`, `cli/get.rs` | uploads and downloads |
 //! | `cli/list.rs`, `cli/network.rs`, `cli/doctor.rs` | lists of blobs; members; what is wrong |
+//! | `cli/owners.rs` | inviting and expelling |
 //! | `cli/screen.rs`, `cli/fault.rs` | output; exit codes |
 
 mod address;
@@ -20,6 +21,7 @@ mod get;
 mod list;
 mod messages;
 mod network;
+mod owners;
 mod put;
 mod screen;
 mod scrub;
@@ -119,12 +121,15 @@ pub enum ClientCommand {
     /// Forget members that are dead or have left and will not come back, on every node
     #[command(after_help = "Example: gossip-cdn forget 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Forget(network::ForgetArgs),
-    /// Invite nodes to the closed network that the node founded; prints the command to run there
-    #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d")]
-    Invite(network::InviteArgs),
-    /// Expel members from the closed network that the node founded, for good
+    /// Invite nodes or another owner to a closed network; prints the command to run there
+    #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d\n         gossip-cdn invite --owner ada")]
+    Invite(owners::InviteArgs),
+    /// Expel nodes or a guest from a closed network, for good
     #[command(after_help = "Example: gossip-cdn expel 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
-    Expel(network::ExpelArgs),
+    Expel(owners::ExpelArgs),
+    /// Back up the key with which you invite and expel
+    #[command(after_help = "Example: gossip-cdn key backup > owner.key")]
+    Key(owners::KeyArgs),
     /// Make a node read and check every payload it has, and fetch damaged ones again
     #[command(after_help = "Example: gossip-cdn scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
@@ -208,8 +213,9 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Members(arguments) => network::members(&screen, arguments).await,
         ClientCommand::Forget(arguments) => network::forget(&screen, arguments).await,
-        ClientCommand::Invite(arguments) => network::invite(&screen, arguments).await,
-        ClientCommand::Expel(arguments) => network::expel(&screen, arguments).await,
+        ClientCommand::Invite(arguments) => owners::invite(&screen, arguments).await,
+        ClientCommand::Expel(arguments) => owners::expel(&screen, arguments).await,
+        ClientCommand::Key(arguments) => owners::key(&screen, arguments).await,
         ClientCommand::Scrub(arguments) => scrub::run(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
     };

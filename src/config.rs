@@ -22,7 +22,7 @@ use gossip_cdn_protocol::admission::{self, Invitation};
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
-use gossip_cdn_store::{Pace, Reserve};
+use gossip_cdn_store::{NewKey, Pace, Reserve};
 use serde::{Deserialize, Deserializer};
 
 use crate::http::{
@@ -85,7 +85,8 @@ pub struct NodeArgs {
     /// Found a closed network: only nodes that this one invites can join it (see `gossip-cdn invite`)
     #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new())]
     closed: bool,
-    /// Join a closed network: the text that `gossip-cdn invite` prints, or a file with it. Needed at the first start
+    /// Join a closed network: the text that `gossip-cdn invite` prints, a file with it, or - for standard input.
+    /// Needed at the first start
     #[arg(long, value_name = "INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true)]
     join: Option<String>,
     /// Use no bootstrap node; known members and introductions by hand (POST /members) still work
@@ -134,6 +135,10 @@ pub struct NodeArgs {
     #[serde(skip)]
     #[arg(long)]
     restored: bool,
+    /// Replace the key of this member of a closed network. It keeps its id, its vote and its blobs. For a single start
+    #[serde(skip)]
+    #[arg(long, conflicts_with = "restored")]
+    new_key: bool,
     /// Largest blob that the node accepts [default: 64GiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_MAX_BLOB")]
     #[serde(deserialize_with = "as_flag")]
@@ -234,8 +239,8 @@ pub struct NodeConfig {
     pub allow_origin: Vec<String>,
     /// The token that clients must send to write; if `None`, anybody may write.
     pub write_token: Option<Secret>,
-    /// Whether the data folder is a copy that needs a new key.
-    pub restored: bool,
+    /// Why the node takes a new key, if it does.
+    pub new_key: Option<NewKey>,
     /// Largest blob taken, in bytes.
     pub max_blob: u64,
     /// Most uploads at the same time.
@@ -306,7 +311,7 @@ impl NodeConfig {
             hosts: stronger(flags.host, file.host).into_iter().map(host_name).collect::<Result<_, _>>()?,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             write_token: flags.write_token.or(file.write_token).as_deref().map(read_token).transpose()?,
-            restored: flags.restored,
+            new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
             patience: Patience {
@@ -499,6 +504,7 @@ fn invitation(given: &str) -> Result<Invitation, ConfigError> {
     let bad = |error| ConfigError(format!("--join {given}: {error}: give an invitation, or a file with one"));
     let text = match within(given) {
         Some(text) => text,
+        None if given == "-" => within(&io::read_to_string(io::stdin()).map_err(bad)?).unwrap_or_default(),
         None => within(&std::fs::read_to_string(given).map_err(bad)?).unwrap_or_default(),
     };
     text.parse().map_err(|fault| ConfigError(format!("--join: {fault}")))
@@ -625,7 +631,9 @@ mod tests {
 
     #[test]
     fn every_setting_of_a_node_can_come_from_the_environment_but_a_restore() {
-        for argument in Cli::command().get_arguments().filter(|argument| !["help", "restored"].contains(&argument.get_id().as_str())) {
+        for argument in
+            Cli::command().get_arguments().filter(|argument| !["help", "restored", "new_key"].contains(&argument.get_id().as_str()))
+        {
             let name = format!("GOSSIP_CDN_{}", argument.get_id().as_str().to_uppercase());
             assert_eq!(argument.get_env().and_then(|name| name.to_str()), Some(name.as_str()));
         }
@@ -733,7 +741,7 @@ mod tests {
 
     #[test]
     fn an_invitation_is_read_from_the_flag_a_file_or_the_command_that_was_printed() {
-        let secret = admission::NetworkSecret([1; 32]);
+        let secret = admission::OwnerKey::of_founder([1; 32]);
         let text = secret.invite([2; 32], gossip_cdn_protocol::WallTime(1), 1, vec!["http://a:1".into()]).to_string();
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("invitation");

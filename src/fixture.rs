@@ -11,7 +11,7 @@ pub(crate) fn store(dir: &Path) -> (Store, Writer) {
         cache_bytes: 1 << 20,
         reserve: Reserve::Bytes(0),
         fresh_key: [7; 32],
-        restored: false,
+        new_key: None,
         entry: None,
     };
     Store::open(dir, options).unwrap()

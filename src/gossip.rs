@@ -27,7 +27,6 @@ use actix_web::web::{self, Bytes, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{Stream, stream};
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::admission::NotAdmitted;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, VERSION};
@@ -51,7 +50,7 @@ const PIECE: usize = 256 << 10;
 const PIECES: usize = 4;
 /// Most addresses whose misbehaviour is counted separately.
 const MAX_STRANGERS: usize = 1024;
-/// Most payloads sent to peers at once. Beyond it, peers are asked to come back.
+/// Most payloads sent to trusted peers at once, and as many to guests. Beyond it, peers are asked to come back.
 const MAX_SENDING: usize = 32;
 
 /// What the peer routes need.
@@ -68,17 +67,14 @@ pub struct PeerContext {
     pub tasks: Tasks,
     bodies: Bodies,
     sending: Arc<Semaphore>,
+    sending_to_guests: Arc<Semaphore>,
 }
 
 impl PeerContext {
     /// Makes a context for the node of that store.
     pub fn new(store: Store, driver: Handle, cluster: String, strangers: Arc<Strangers>, tasks: Tasks) -> Self {
-        Self { store, driver, cluster, strangers, tasks, bodies: Bodies::default(), sending: Arc::new(Semaphore::new(MAX_SENDING)) }
-    }
-
-    /// A permit to send payloads, for as long as it is held.
-    fn permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        Arc::clone(&self.sending).try_acquire_owned().map_err(|_| errors::busy("too many payloads are being sent"))
+        let [sending, sending_to_guests] = [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
+        Self { store, driver, cluster, strangers, tasks, bodies: Bodies::default(), sending, sending_to_guests }
     }
 }
 
@@ -204,23 +200,27 @@ async fn on_call(kind: Kind, request: &HttpRequest, body: Payload, context: &Pee
     }
 }
 
-async fn ask<T: DeserializeOwned>(request: &HttpRequest, body: Payload, context: &PeerContext) -> Result<T, Problem> {
+/// Reads a request for payloads, and takes a permit to send them for as long as it is held.
+async fn ask<T: DeserializeOwned>(
+    request: &HttpRequest,
+    body: Payload,
+    context: &PeerContext,
+) -> Result<(T, OwnedSemaphorePermit), Problem> {
     let (caller, request) = (caller(request, context)?, request.head());
     let (json, _) = read(request, body, context).await?;
     let envelope = ours(request, context, caller, with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)))?;
-    let is_closed = context.store.identity().papers.is_some();
-    if is_closed && !context.driver.admits(caller.0).await.map_err(|stopped| errors::unable(&stopped))? {
-        return Err(errors::refused(&NotAdmitted::Uninvited.into()));
-    }
-    Ok(envelope.body)
+    let is_open = context.store.identity().papers.is_none();
+    let trusts = if is_open { Ok(true) } else { context.driver.trusts(caller.0).await.map_err(|stopped| errors::unable(&stopped))? };
+    let sending = if trusts.map_err(|fault| errors::refused(&fault.into()))? { &context.sending } else { &context.sending_to_guests };
+    let permit = Arc::clone(sending).try_acquire_owned().map_err(|_| errors::busy("too many payloads are being sent"))?;
+    Ok((envelope.body, permit))
 }
 
 async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
-    let PayloadsRequest { hashes } = ask(&request, body, &context).await?;
+    let (PayloadsRequest { hashes }, _permit) = ask(&request, body, &context).await?;
     if hashes.len() > MAX_BATCH {
         return Err(malformed(request.head(), &context, &format!("it asks for more than {MAX_BATCH} payloads")));
     }
-    let _permit = context.permit()?;
     let mut pieces = Vec::with_capacity(2 * hashes.len());
     let mut total = 0;
     for hash in hashes {
@@ -241,14 +241,13 @@ async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerCont
 }
 
 async fn on_payload(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
-    let PayloadRequest { hash, offset, end } = ask(&request, body, &context).await?;
+    let (PayloadRequest { hash, offset, end }, permit) = ask(&request, body, &context).await?;
     let absent = || errors::no_payload(hash);
     let size = context.store.payload(hash).map_err(|fault| errors::unable(&fault))?.ok_or_else(absent)?.size();
     // Check this before the answer begins: if it broke off, this node would look like a dead holder.
     if offset > end || end > size {
         return Err(errors::no_range(offset, end, size));
     }
-    let permit = context.permit()?;
     let (sender, receiver) = mpsc::channel(PIECES);
     let store = context.store.clone();
     let encoding = spawn_blocking(move || {

@@ -184,6 +184,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(members::forget);
     routes.add(invitations::invite);
     routes.add(invitations::expel);
+    routes.add(invitations::expel_owner);
+    routes.add(invitations::back_up);
     routes.add(messages::list);
     // Before `messages::one`, which takes any name.
     routes.add(message_stream::follow);

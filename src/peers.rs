@@ -67,7 +67,7 @@ impl Peers {
     /// Posts a request to a node.
     pub fn call(&self, target: Target, request: Envelope<Request>) -> impl Future<Output = Result<Envelope<Answer>, CallFault>> + use<> {
         let (client, kind) = (self.nodes.clone(), request.body.kind());
-        let url = url(request.sender, target.id, &target.address, &["/gossip/", kind.name()].concat());
+        let url = url(request.sender, target.key, &target.address, &["/gossip/", kind.name()].concat());
         let json = json(&request.unnamed());
         async move {
             let body = post(&client, &url, json?, kind.patience()).await?;
@@ -89,8 +89,8 @@ impl Peers {
     }
 
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
-    async fn status(&self, from: NodeId, to: NodeId, address: &str, patience: Duration) -> Option<Bytes> {
-        let url = url(from, Some(to), address, "/status");
+    async fn status(&self, from: NodeId, to: &Target, patience: Duration) -> Option<Bytes> {
+        let url = url(from, to.key, &to.address, "/status");
         let answer = send(self.nodes.get(url), Bytes::new(), patience, MAX_STATUS).await.ok()?;
         (answer.status == StatusCode::OK).then_some(answer.body)
     }
@@ -273,7 +273,7 @@ mod tests {
     }
 
     fn anybody(address: String) -> Target {
-        Target { id: None, address }
+        Target::new(None, address)
     }
 
     fn message(body: Request) -> Envelope<Request> {
@@ -304,7 +304,7 @@ mod tests {
     #[actix_web::test]
     async fn a_call_reaches_the_node_that_it_is_for_or_nobody() {
         let (server, peers) = (server(), Peers::new(&own()));
-        let call = async |id: NodeId| peers.call(Target { id: Some(id), address: format!("{server}/503") }, members()).await;
+        let call = async |id: NodeId| peers.call(Target::new(Some(id), format!("{server}/503")), members()).await;
         assert_eq!(call(served()).await, Err(CallFault::Busy));
         assert_eq!(call(NodeId::from_public_key(&[3; 32])).await, Err(CallFault::AnotherNode(served())));
     }

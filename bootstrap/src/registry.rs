@@ -307,7 +307,7 @@ mod tests {
             incarnation: 1,
             state: MemberState::Alive,
             key: PublicKey(key),
-            proof: Default::default(),
+            proof: None,
         }
     }
 

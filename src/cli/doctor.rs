@@ -233,7 +233,12 @@ fn members(status: Result<&Value, &CommandFault>, found: Result<&Value, &Command
     }
     let count = |state: &str| entries(found, "members").filter(|member| member["state"] == state).count();
     let detail = format!("{} alive, {} suspect, {} dead, {} left", count("alive"), count("suspect"), count("dead"), count("left"));
-    if let Some(address) = shared_address(found) {
+    let overbooked = entries(found, "members").filter(|member| member["overbooked"] == true);
+    let overbooked: Vec<&str> = overbooked.filter_map(|member| member["id"].as_str()).collect();
+    if !overbooked.is_empty() {
+        let detail = format!("{detail}: an invitation was used more often than it allows, by {}", overbooked.join(", "));
+        Finding::warning("members", detail, "if you do not know one of them, put it out with `gossip-cdn expel ID`")
+    } else if let Some(address) = shared_address(found) {
         let remedy = "give each node an address of its own with --advertise: others reach only one of them there";
         Finding::warning("members", format!("{detail}: several nodes advertise {address}"), remedy)
     } else if count("suspect") + count("dead") > 0 {

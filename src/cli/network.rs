@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use awc::http::Method;
 use clap::Args;
 use gossip_cdn_protocol::NodeId;
 use serde_json::Value;
 
-use super::client::collect;
 use super::fault::{CommandFault, Tally};
 use super::list::delete;
 use super::screen::{Screen, entries, is_watched, printable, table, text_of};
 use super::{Connection, Outcome};
-use crate::config::Span;
 
 /// How often `--watch` asks.
 const WATCH: Duration = Duration::from_secs(1);
@@ -71,56 +68,6 @@ pub struct ForgetArgs {
     connection: Connection,
 }
 
-/// Arguments of `invite`.
-#[derive(Debug, Args)]
-pub struct InviteArgs {
-    /// How many nodes may join with this invitation
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    nodes: u32,
-    /// How long it can be used, such as 90m, 24h or 30d
-    #[arg(long = "for", value_name = "TIME", default_value = "24h")]
-    span: Span,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-/// Arguments of `expel`.
-#[derive(Debug, Args)]
-pub struct ExpelArgs {
-    /// Node ids, as `members` lists them
-    #[arg(required = true, value_name = "ID")]
-    members: Vec<NodeId>,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
-    let InviteArgs { nodes, span, connection } = arguments;
-    let client = connection.client();
-    let path = format!("/invitations?nodes={nodes}&seconds={}", span.0.as_secs());
-    let answer: Value = client.parse(&collect(client.success(client.write(Method::POST, &path).send()).await?).await?)?;
-    screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
-    let many = if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") };
-    screen.note(&format!(
-        "Run this on {many} before {}, with --listen and --data, and with the --write-token of your nodes if they have one. A node \
-         that has joined stays a member until you expel it. Whoever has the text can join: send it where nobody else reads it.",
-        text_of(&answer, "until")
-    ));
-    Ok(Tally::default())
-}
-
-pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
-    let client = arguments.connection.client();
-    for id in &arguments.members {
-        client.success(client.write(Method::POST, &format!("/members/{id}/expel")).send()).await?;
-        screen.note(&format!(
-            "{id} is expelled, and the invitation with which it came has ended. It keeps the copies that it has, and the write token for \
-             clients if it had one."
-        ));
-    }
-    Ok(Tally::default())
-}
-
 pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
     let status: Value = arguments.connection.client().json("/status").await?;
     let mut rows = Vec::new();
@@ -176,10 +123,14 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
 }
 
 fn rows(found: &Value) -> String {
-    let fields = ["id", "address", "state", "incarnation", "last_seen"];
+    let fields = ["id", "address", "state", "incarnation", "last_seen", "owner"];
     let mut rows: Vec<_> = entries(found, "members").map(|member| fields.map(|field| text_of(member, field)).to_vec()).collect();
     rows.sort_by(|one, other| one[1].cmp(&other[1]));
-    rows.insert(0, ["ID", "ADDRESS", "STATE", "INCARNATION", "LAST SEEN"].map(String::from).to_vec());
+    rows.insert(0, ["ID", "ADDRESS", "STATE", "INCARNATION", "LAST SEEN", "OWNER"].map(String::from).to_vec());
+    // Nodes of an open network have no owners.
+    if entries(found, "members").all(|member| member["owner"].is_null()) {
+        rows.iter_mut().for_each(|row| row.truncate(fields.len() - 1));
+    }
     table(&rows)
 }
 

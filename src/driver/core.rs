@@ -176,7 +176,9 @@ impl Core {
             }
             Message::Request(request, answer) => {
                 let call = PeerCall(self.next_call);
-                self.changes.on_request(request.sender, &request.body);
+                if let Ok(from) = self.node.member_with(request.sender) {
+                    self.changes.on_request(from, &request.body);
+                }
                 self.requests.insert(call, answer);
                 self.handle(Input::Request(call, request));
             }

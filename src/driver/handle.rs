@@ -1,6 +1,6 @@
 //! How the rest of the node reaches the core.
 
-use gossip_cdn_protocol::admission::Signature;
+use gossip_cdn_protocol::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
@@ -154,13 +154,18 @@ impl Handle {
         Ok(result)
     }
 
-    /// Expels a member from this closed network, with a signature of the network's key.
-    pub async fn expel(&self, id: NodeId, signature: Signature) -> Result<Result<Member, ForgetFault>, Stopped> {
-        let Reply::Forget(result) = self.command(Command::Expel(id, signature)).await? else { return Err(Stopped) };
+    /// Expels a member from this closed network, or all nodes of its owner.
+    pub async fn expel(&self, id: NodeId, expulsion: Expulsion) -> Result<Result<Member, ForgetFault>, Stopped> {
+        let Reply::Forget(result) = self.command(Command::Expel(id, expulsion)).await? else { return Err(Stopped) };
         Ok(result)
     }
 
-    /// Whether this node gives payloads to another one.
+    /// Whether this node trusts the member with that key; an error if no member has it.
+    pub async fn trusts(&self, key: NodeId) -> Result<Result<bool, NotAdmitted>, Stopped> {
+        self.look(move |node, _| node.member_with(key).map(|id| node.membership().trusts(id))).await
+    }
+
+    /// Whether the node with that key is a member.
     pub async fn admits(&self, id: NodeId) -> Result<bool, Stopped> {
         self.look(move |node, _| node.admits(id)).await
     }

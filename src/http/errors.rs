@@ -80,8 +80,10 @@ pub enum Fault {
     LiveMember(NodeId),
     /// This node cannot forget itself.
     Itself,
-    /// This node does not have the secret key of a closed network.
-    NotFounder,
+    /// This node does not have the key of an owner in a closed network.
+    NoOwnerKey,
+    /// Only another owner can do that, as the text explains.
+    OtherOwner(&'static str),
     /// The client is on another machine, and the node has no write token that it could show.
     NotHere,
     /// The node at that address refused this one.
@@ -103,7 +105,7 @@ impl Fault {
             ForgetFault::Unknown => Self::UnknownMember(member),
             ForgetFault::Myself => Self::Itself,
             ForgetFault::Live => Self::LiveMember(member),
-            ForgetFault::NotSigned => Self::NotFounder,
+            ForgetFault::OtherOwner => Self::OtherOwner("A guest can do that only to single nodes of its own: ask the founder."),
             ForgetFault::Store(fault) => Self::Store(fault),
         }
     }
@@ -236,11 +238,13 @@ impl Fault {
             Self::Itself => {
                 Problem::new(StatusCode::CONFLICT, "itself", "A node cannot forget itself; stop it, and let another node forget it.")
             }
-            Self::NotFounder => Problem::new(
+            Self::NoOwnerKey => Problem::new(
                 StatusCode::CONFLICT,
-                "not-founder",
-                "Only the node that founded a closed network can do that: it was started with --closed. To an open network every node can come.",
+                "no-owner-key",
+                "Only a node with its owner's key can do that: the one that was started with --closed, a guest's first node, or one that \
+                 joined with the text of `gossip-cdn key backup`. To an open network every node can come.",
             ),
+            Self::OtherOwner(detail) => Problem::new(StatusCode::FORBIDDEN, "other-owner", detail),
             Self::NotHere => Problem::new(
                 StatusCode::FORBIDDEN,
                 "not-here",
@@ -343,6 +347,9 @@ impl From<WriteFault> for Fault {
             }
             WriteFault::HistoryTooLong => {
                 bad("history-too-long", "Too many nodes have written this blob for one vector clock; write under another id.")
+            }
+            WriteFault::OtherOwner => {
+                Self::OtherOwner("This GUID names another owner, and only that owner's nodes can write it: upload under a new one.")
             }
             WriteFault::KeyTaken => Self::KeyTaken,
             WriteFault::Store(fault) => Self::Store(fault),

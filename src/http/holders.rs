@@ -49,7 +49,7 @@ pub(super) async fn holders(id: Path<String>, context: Data<Context>) -> Result<
     let answer = HoldersShown {
         id: blob.to_string(),
         version: found.version.to_string(),
-        holders: found.holders.into_iter().map(|(id, address)| Holder { id: id.to_string(), address }).collect(),
+        holders: found.holders.into_iter().map(|holder| Holder { id: holder.id.to_string(), address: holder.address }).collect(),
         asked: found.asked,
         members: found.members,
     };

@@ -7,7 +7,7 @@ use actix_web::web::{Data, Json, Path};
 use actix_web::{HttpResponse, delete, get, post};
 use gossip_cdn_protocol::io::{CallFault, MemberView};
 use gossip_cdn_protocol::member::is_base_url;
-use gossip_cdn_protocol::{NodeId, WallTime};
+use gossip_cdn_protocol::{NodeId, WallTime, admission};
 use gossip_cdn_shell::map::rfc3339;
 use gossip_cdn_shell::problem::Problem;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,13 @@ struct MemberShown {
     id: String,
     /// Its base URL.
     address: String,
+    /// In a closed network, the name of its owner.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+    /// Present if more members came with its invitation than that was for.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    overbooked: bool,
     /// alive, suspect, dead, left, forgotten or expelled.
     state: &'static str,
     /// The number of its life.
@@ -56,7 +63,8 @@ pub(super) struct Introduction {
 pub(super) async fn members(context: Data<Context>) -> Result<HttpResponse, Problem> {
     let now = (context.wall)();
     let members = context.driver.members().await.map_err(Fault::from)?;
-    let members = members.iter().map(|member| shown(member, now)).collect();
+    let overbooked = admission::overbooked(members.iter().map(|view| &view.member));
+    let members = members.iter().map(|view| MemberShown { overbooked: overbooked.contains(&view.member.id), ..shown(view, now) }).collect();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(Members { members }))
 }
 
@@ -112,6 +120,8 @@ fn shown(view: &MemberView, now: WallTime) -> MemberShown {
     MemberShown {
         id: member.id.to_string(),
         address: member.address.clone(),
+        owner: member.owner_name().map(str::to_owned),
+        overbooked: false,
         state: member.shown_state(),
         incarnation: member.incarnation,
         last_seen: ago.map(|ago| rfc3339(before(now, ago))),

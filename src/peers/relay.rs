@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use gossip_cdn_protocol::io::CallFault;
 use gossip_cdn_protocol::wire::{Envelope, PayloadRequest};
-use gossip_cdn_protocol::{ContentHash, NodeId};
+use gossip_cdn_protocol::{ContentHash, Member};
 use gossip_cdn_store::{decode, groups};
 
 use super::{Peers, json, post, url};
@@ -24,8 +24,8 @@ pub struct Relay {
     pub peers: Peers,
     /// The head of this node's messages.
     pub head: Envelope<()>,
-    /// The holders, with their addresses.
-    pub holders: Vec<(NodeId, String)>,
+    /// The holders.
+    pub holders: Vec<Member>,
     /// Its hash.
     pub hash: ContentHash,
     /// Its length in bytes.
@@ -38,25 +38,25 @@ impl Relay {
         let groups = groups(&range, self.size);
         let place = |at: u64| usize::try_from(at - groups.start).map_err(io::Error::other);
         let wanted = place(range.start)?..place(range.end)?;
-        for (holder, address) in &self.holders {
-            let encoded = match self.ask(*holder, address, &groups).await {
+        for holder in &self.holders {
+            let encoded = match self.ask(holder, &groups).await {
                 Ok(encoded) => encoded,
                 Err(fault) => {
-                    tracing::debug!(%holder, "a holder did not send a part of a payload: {fault:?}");
+                    tracing::debug!(holder = %holder.id, "a holder did not send a part of a payload: {fault:?}");
                     continue;
                 }
             };
             match decode(self.hash, self.size, &groups, &encoded) {
                 Ok(bytes) => return Ok(Bytes::from(bytes).slice(wanted)),
-                Err(fault) => tracing::warn!(%holder, hash = %self.hash, "a node sent wrong bytes: {fault}"),
+                Err(fault) => tracing::warn!(holder = %holder.id, hash = %self.hash, "a node sent wrong bytes: {fault}"),
             }
         }
         Err(io::Error::other("no holder sends the payload"))
     }
 
-    async fn ask(&self, holder: NodeId, address: &str, range: &Range<u64>) -> Result<Bytes, CallFault> {
+    async fn ask(&self, holder: &Member, range: &Range<u64>) -> Result<Bytes, CallFault> {
         let request = self.head.saying(PayloadRequest { hash: self.hash, offset: range.start, end: range.end });
-        let url = url(self.head.sender, Some(holder), address, "/gossip/payload");
+        let url = url(self.head.sender, Some(holder.key_id()), &holder.address, "/gossip/payload");
         post(&self.peers.nodes, &url, json(&request.unnamed())?, PATIENCE).await
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use gossip_cdn_protocol::io::MemberView;
+use gossip_cdn_protocol::io::{MemberView, Target};
 use gossip_cdn_protocol::summary::Root;
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{MemberState, NodeId};
@@ -54,7 +54,7 @@ impl Reports {
     /// `peers` belongs to the calling thread.
     pub async fn survey(&self, own: NodeId, peers: &Peers, members: &[MemberView]) -> BTreeMap<NodeId, Said> {
         let due = self.due(members);
-        let asked = due.into_iter().map(async |(id, address)| (id, peers.status(own, id, &address, PATIENCE).await));
+        let asked = due.into_iter().map(async |(id, target)| (id, peers.status(own, &target, PATIENCE).await));
         for (id, answer) in join_all(asked).await {
             if let Some(report) = answer.as_deref().and_then(|body| report_of(id, body)) {
                 self.heard().members.entry(id).or_default().said = Some((report, Instant::now()));
@@ -65,7 +65,7 @@ impl Reports {
     }
 
     /// Begins a round if one is due. Returns the members to ask, with their addresses.
-    fn due(&self, members: &[MemberView]) -> Vec<(NodeId, String)> {
+    fn due(&self, members: &[MemberView]) -> Vec<(NodeId, Target)> {
         let now = Instant::now();
         let mut heard = self.heard();
         heard.members.retain(|id, _| members.iter().any(|view| view.member.id == *id));
@@ -80,7 +80,7 @@ impl Reports {
         for view in &due {
             heard.members.entry(view.member.id).or_default().asked = Some(now);
         }
-        due.into_iter().map(|view| (view.member.id, view.member.address.clone())).collect()
+        due.into_iter().map(|view| (view.member.id, view.member.target())).collect()
     }
 
     fn heard(&self) -> std::sync::MutexGuard<'_, Heard> {
@@ -135,14 +135,8 @@ mod tests {
     fn view(number: u8, address: &str) -> MemberView {
         let key = [number; 32];
         let id = NodeId::from_public_key(&key);
-        let member = Member {
-            id,
-            address: address.to_owned(),
-            incarnation: 1,
-            state: MemberState::Alive,
-            key: PublicKey(key),
-            proof: Default::default(),
-        };
+        let member =
+            Member { id, address: address.to_owned(), incarnation: 1, state: MemberState::Alive, key: PublicKey(key), proof: None };
         MemberView { member, is_self: number == 0, last_heard: None }
     }
 

@@ -171,7 +171,7 @@ async fn post<T: serde::Serialize>(
     body: T,
 ) -> Result<awc::ClientResponse<impl Stream<Item = Result<Bytes, PayloadError>> + Unpin>, FetchFault> {
     let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchFault::Local)?;
-    let url = url(head.sender, holder.id, &holder.address, path);
+    let url = url(head.sender, holder.key, &holder.address, path);
     let request = client.post(url).content_type("application/json").no_decompress().timeout(IDLE).send_body(json);
     let response = request.await.map_err(|_| FetchFault::Unreachable)?;
     match response.status().as_u16() {
@@ -418,7 +418,7 @@ mod tests {
         let (server, client) = (super::super::tests::server(), client(&super::super::tests::own()));
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope { version: 1, cluster: "test".into(), sender, incarnation: 1, body: () };
-        let ask = async |address: String| post(&client, &Target { id: None, address }, "/gossip/payload", &head, ()).await.err();
+        let ask = async |address: String| post(&client, &Target::new(None, address), "/gossip/payload", &head, ()).await.err();
         for (status, fault) in [(404, FetchFault::Absent), (429, FetchFault::Busy), (503, FetchFault::Busy), (409, FetchFault::Busy)] {
             assert_eq!(ask(format!("{server}/{status}")).await, Some(fault), "{status}");
         }

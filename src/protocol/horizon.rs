@@ -20,6 +20,9 @@ use crate::time::WallTime;
 /// How many milliseconds a stamp may lie in the future: a hundred years. Clocks that were never set show 2099 or 2106
 /// at worst, and their writes must reach the other nodes too.
 pub const AHEAD: u64 = 100 * 365 * 86_400_000;
+/// A count that lies within every horizon, and that no honest node reaches. A node takes no greater one from another
+/// owner: if it passed that on, nodes with slower clocks would refuse its whole message.
+pub(crate) const MODEST: u64 = 1 << 48;
 /// The start of 2026. A clock that shows an earlier time was never set.
 const EARLIEST: WallTime = WallTime(1_767_225_600_000);
 
@@ -51,6 +54,11 @@ impl Horizon {
     /// Whether a stamp lies within it.
     pub fn reaches(self, stamp: Stamp) -> bool {
         stamp <= self.stamp && stamp < Stamp::END
+    }
+
+    /// Whether a stamp lies so far within it that other nodes take it too, whatever their clocks say.
+    pub(crate) fn reaches_easily(self, stamp: Stamp) -> bool {
+        stamp.wall().0 + AHEAD / 2 <= self.stamp.wall().0
     }
 }
 

@@ -129,7 +129,7 @@ mod tests {
 
     fn claim(incarnation: u64, port: u16, state: MemberState) -> Member {
         let key = PublicKey([1; 32]);
-        Member { id: id(1), address: format!("http://127.0.0.1:{port}"), incarnation, state, key, proof: Default::default() }
+        Member { id: id(1), address: format!("http://127.0.0.1:{port}"), incarnation, state, key, proof: None }
     }
 
     #[test]

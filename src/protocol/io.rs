@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::admission::{NotAdmitted, Signature};
+use crate::admission::{Expulsion, NotAdmitted};
 use crate::history::disk::{Founding, Order, Place};
 use crate::history::epoch::Epoch;
 use crate::history::message::{Body, Channel, MessageId};
@@ -48,7 +48,7 @@ pub enum Input {
     Tick,
     /// A client sends a command.
     Command(ClientCall, Command),
-    /// A peer sends a request.
+    /// A peer sends a request. Its sender is the id made from the key that the peer has shown.
     Request(PeerCall, Envelope<Request>),
     /// A peer answered a call, or the call failed.
     Answered(OwnCall, Result<Envelope<Answer>, CallFault>),
@@ -95,8 +95,17 @@ pub type Outbox = Vec<Output>;
 pub struct Target {
     /// The node expected there; `None` if an operator gave only the address.
     pub id: Option<NodeId>,
+    /// The id made from the key that it must show: see [`Member::key_id`].
+    pub key: Option<NodeId>,
     /// Base URL.
     pub address: String,
+}
+
+impl Target {
+    /// The node with that id and its first key, or any node, at that address.
+    pub fn new(id: Option<NodeId>, address: String) -> Self {
+        Self { id, key: id, address }
+    }
 }
 
 /// Why a call brought no answer.
@@ -232,8 +241,8 @@ pub enum Command {
     AdoptHistory(uuid::Uuid),
     /// Forget that member, which is dead or has left, because it will not come back.
     Forget(NodeId),
-    /// Expel a member from this closed network, whatever its state. The network's key has signed it.
-    Expel(NodeId, Signature),
+    /// Expel a member from this closed network, whatever its state, or all nodes of its owner.
+    Expel(NodeId, Expulsion),
     /// This node is about to stop, so no client waits for other nodes any more. A client that waits for copies or a
     /// delivery gets an answer that says how far its request has come.
     Conclude,
@@ -406,6 +415,8 @@ pub enum WriteFault {
     /// The bytes of the version to restore are not here yet. If the node wrote the version again now, perhaps no node
     /// would keep them.
     NotHere(ContentHash),
+    /// The GUID names another owner.
+    OtherOwner,
     /// Too many writes wait for the disk.
     Busy,
     /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
@@ -428,8 +439,8 @@ pub enum ForgetFault {
     Myself,
     /// It is alive or suspect. Only a member that is dead or has left can be forgotten.
     Live,
-    /// The signature is not that of this network's key, or the network is open.
-    NotSigned,
+    /// It belongs to another owner, and this node's is not the founder.
+    OtherOwner,
     /// The disk failed.
     Store(StoreFault),
 }
@@ -440,7 +451,7 @@ pub struct Holders {
     /// The winner.
     pub version: VersionId,
     /// The nodes that said they hold it, this one included if it does.
-    pub holders: Vec<(NodeId, String)>,
+    pub holders: Vec<Member>,
     /// How many members were asked.
     pub asked: usize,
     /// How many live members there are, this one included.

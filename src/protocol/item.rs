@@ -7,6 +7,7 @@
 use crate::ids::BlobId;
 use crate::record::Record;
 use crate::sketch::SketchHasher;
+use crate::version::Version;
 
 /// The keyed hash of a GUID. Records are ordered by it, so a node finds the record of an item with one seek.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -96,37 +97,7 @@ impl ItemHasher {
     /// The hash of everything in a record that all nodes must agree on.
     pub fn state(&self, record: &Record) -> StateHash {
         let mut hasher = blake3::Hasher::new_keyed(&self.state_key);
-        let number = |hasher: &mut blake3::Hasher, n: u64| {
-            hasher.update(&n.to_le_bytes());
-        };
-        // Every field has a fixed length or follows its length, so no two records hash the same bytes.
-        for version in record.versions() {
-            number(&mut hasher, version.stamp.0);
-            hasher.update(version.origin.0.as_bytes());
-            number(&mut hasher, version.clock.iter().len() as u64);
-            for (node, stamp) in version.clock.iter() {
-                hasher.update(node.0.as_bytes());
-                number(&mut hasher, stamp.0);
-            }
-            let payload = version.content.payload();
-            number(&mut hasher, u64::from(payload.is_some()) | u64::from(!version.more.is_empty()) << 1);
-            if let Some(payload) = payload {
-                hasher.update(&payload.hash.0);
-                number(&mut hasher, payload.size);
-                number(&mut hasher, payload.media_type.len() as u64);
-                hasher.update(payload.media_type.as_bytes());
-                // The length plus one, so that no name and an empty name differ.
-                number(&mut hasher, payload.file_name.as_ref().map_or(0, |name| name.len() as u64 + 1));
-                hasher.update(payload.file_name.as_deref().unwrap_or_default().as_bytes());
-            }
-            if !version.more.is_empty() {
-                number(&mut hasher, version.more.len() as u64);
-            }
-            for text in version.more.iter().flat_map(|(name, text)| [name, text]) {
-                number(&mut hasher, text.len() as u64);
-                hasher.update(text.as_bytes());
-            }
-        }
+        record.versions().iter().for_each(|version| hash_version(&mut hasher, version));
         StateHash(first_eight(&hasher.finalize()))
     }
 
@@ -138,6 +109,38 @@ impl ItemHasher {
     /// A hash of anything else that nodes of this cluster compare, such as member lists.
     pub fn fingerprint(&self, bytes: &[u8]) -> u64 {
         first_eight(&blake3::keyed_hash(&self.state_key, bytes))
+    }
+}
+
+/// Hashes a version. Every field has a fixed length or follows its length, so no two records hash the same bytes.
+pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
+    let number = |hasher: &mut blake3::Hasher, n: u64| {
+        hasher.update(&n.to_le_bytes());
+    };
+    number(hasher, version.stamp.0);
+    hasher.update(version.origin.0.as_bytes());
+    number(hasher, version.clock.iter().len() as u64);
+    for (node, stamp) in version.clock.iter() {
+        hasher.update(node.0.as_bytes());
+        number(hasher, stamp.0);
+    }
+    let payload = version.content.payload();
+    number(hasher, u64::from(payload.is_some()) | u64::from(!version.more.is_empty()) << 1);
+    if let Some(payload) = payload {
+        hasher.update(&payload.hash.0);
+        number(hasher, payload.size);
+        number(hasher, payload.media_type.len() as u64);
+        hasher.update(payload.media_type.as_bytes());
+        // The length plus one, so that no name and an empty name differ.
+        number(hasher, payload.file_name.as_ref().map_or(0, |name| name.len() as u64 + 1));
+        hasher.update(payload.file_name.as_deref().unwrap_or_default().as_bytes());
+    }
+    if !version.more.is_empty() {
+        number(hasher, version.more.len() as u64);
+    }
+    for text in version.more.iter().flat_map(|(name, text)| [name, text]) {
+        number(hasher, text.len() as u64);
+        hasher.update(text.as_bytes());
     }
 }
 
@@ -156,7 +159,7 @@ mod tests {
         let hasher = ItemHasher::new("a");
         let blob = BlobId(uuid::Uuid::from_u128(1));
         let version = write(&Record::default(), node(1), 5, payload(1));
-        let item = |change: fn(&mut crate::Version)| {
+        let item = |change: fn(&mut Version)| {
             let mut version = version.clone();
             change(&mut version);
             hasher.item(blob, &Record::from(vec![version]))

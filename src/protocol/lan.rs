@@ -96,7 +96,7 @@ impl Heartbeat {
     /// Its sender as a member that is alive.
     pub fn claim(&self) -> Member {
         let Self { id, incarnation, key, .. } = *self;
-        Member { id, address: self.address.clone(), incarnation, state: MemberState::Alive, key, proof: Default::default() }
+        Member { id, address: self.address.clone(), incarnation, state: MemberState::Alive, key, proof: None }
     }
 }
 

@@ -33,9 +33,10 @@
 //!
 //! | values | state machines | interfaces |
 //! |---|---|---|
-//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`signing`], [`admission`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
+//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`signing`], [`admission`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
 
 pub mod admission;
+mod allowance;
 pub mod history;
 pub mod horizon;
 pub mod identity;
@@ -47,6 +48,7 @@ pub mod member;
 pub mod membership;
 pub mod memory;
 pub mod node;
+pub mod owner;
 pub mod parts;
 pub mod planted;
 pub mod receipts;

@@ -7,9 +7,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::admission::Proof;
+use crate::admission::{Charter, Expulsion, Proof};
 use crate::horizon::{BeyondHorizon, Horizon};
-use crate::ids::NodeId;
+use crate::ids::{NodeId, PublicKey};
+use crate::io::Target;
+use crate::owner::{FOUNDER, OwnerId};
 
 /// Longest address, in bytes.
 pub const MAX_ADDRESS: usize = 256;
@@ -60,15 +62,11 @@ pub struct Member {
     pub incarnation: u64,
     /// Its believed state.
     pub state: MemberState,
-    /// Its Ed25519 public key in hexadecimal; the id is made from it.
-    pub key: crate::ids::PublicKey,
-    /// Its place in a closed network.
-    #[serde(default, skip_serializing_if = "is_none")]
-    pub proof: Proof,
-}
-
-fn is_none(proof: &Proof) -> bool {
-    *proof == Proof::None
+    /// Its first Ed25519 public key in hexadecimal; the id is made from it.
+    pub key: PublicKey,
+    /// Its place in a closed network; `None` in an open one.
+    #[serde(rename = "signed", default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<Box<Proof>>,
 }
 
 /// One node's statement that a member does not answer.
@@ -108,12 +106,71 @@ impl Member {
 
     /// What people see of its state: the name of the state, or `expelled`.
     pub fn shown_state(&self) -> &'static str {
-        if self.proof.expels() { "expelled" } else { self.state.name() }
+        if self.is_expelled() { "expelled" } else { self.state.name() }
     }
 
-    /// Whether this claim replaces `held`. An expulsion replaces every other claim.
+    /// Whether this claim replaces `held`. An expulsion replaces every other claim, and a later key an earlier one.
     pub fn overrides(&self, held: &Self) -> bool {
-        (self.proof.expels(), self.incarnation, self.state) > (held.proof.expels(), held.incarnation, held.state)
+        let rank =
+            |claim: &Self| (claim.expulsion().map(|expulsion| expulsion.scope), claim.keys().count(), claim.incarnation, claim.state);
+        rank(self) > rank(held)
+    }
+
+    /// All keys that it has had, in their order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = PublicKey> {
+        std::iter::once(self.key).chain(self.proof.iter().flat_map(|proof| &proof.successors).map(|successor| successor.key))
+    }
+
+    /// The key that it has now.
+    pub fn present_key(&self) -> PublicKey {
+        self.keys().next_back().unwrap_or(self.key)
+    }
+
+    /// The id made from its present key, by which connections know it. That is its own id until it replaces its key.
+    pub fn key_id(&self) -> NodeId {
+        let key = self.present_key();
+        if key == self.key { self.id } else { NodeId::from_public_key(&key.0) }
+    }
+
+    /// Where to call it, and who must answer there.
+    pub fn target(&self) -> Target {
+        Target { id: Some(self.id), key: Some(self.key_id()), address: self.address.clone() }
+    }
+
+    /// The charter of its owner, if that is a guest.
+    pub fn charter(&self) -> Option<&Charter> {
+        self.proof.as_ref()?.admission.charter.as_ref()
+    }
+
+    /// Its owner.
+    pub fn owner(&self) -> OwnerId {
+        self.proof.as_ref().map_or(OwnerId::FOUNDER, |proof| proof.admission.owner())
+    }
+
+    /// The name of its owner; `None` in an open network.
+    pub fn owner_name(&self) -> Option<&str> {
+        self.proof.as_ref().map(|_| self.charter().map_or(FOUNDER, |charter| &charter.guest.name))
+    }
+
+    /// Whether its owner's nodes may vote on messages.
+    pub fn may_vote(&self) -> bool {
+        self.charter().is_none_or(|charter| charter.guest.votes)
+    }
+
+    /// What shows that it is out of its closed network.
+    pub fn expulsion(&self) -> Option<Expulsion> {
+        self.proof.as_ref()?.expulsion
+    }
+
+    /// Whether it is out of its closed network.
+    pub fn is_expelled(&self) -> bool {
+        self.expulsion().is_some()
+    }
+
+    /// The claim that it is expelled.
+    pub fn expelled(&self, expulsion: Expulsion) -> Self {
+        let proof = self.proof.clone().map(|proof| Box::new(Proof { expulsion: Some(expulsion), ..*proof }));
+        Self { state: MemberState::Forgotten, proof, ..self.clone() }
     }
 }
 

@@ -27,11 +27,13 @@ pub mod probing;
 mod retry;
 pub(crate) mod schedule;
 pub mod suspicion;
+mod trust;
 mod unproven;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use self::absent::Absent;
@@ -42,6 +44,7 @@ use self::retry::FIRST_PAUSE;
 use self::schedule::Schedule;
 use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
+use crate::admission::{Credentials, Expulsion, Scope};
 use crate::history::replica::Network;
 use crate::history::seats::VOTER_GRACE;
 use crate::ids::NodeId;
@@ -131,6 +134,10 @@ pub struct Membership {
     me: Member,
     peers: BTreeMap<NodeId, Peer>,
     live: Live,
+    /// The live members that this node trusts, in a closed network.
+    trusted: Live,
+    /// The members that have replaced their first keys, by the ids made from later ones.
+    rotated: BTreeMap<NodeId, NodeId>,
     acquaintance: Acquaintance,
     unproven: Unproven,
     absent: Absent,
@@ -163,6 +170,8 @@ impl Membership {
         let mut membership = Self {
             peers: BTreeMap::new(),
             live: Live::default(),
+            trusted: Live::default(),
+            rotated: BTreeMap::new(),
             acquaintance: Acquaintance::default(),
             unproven: Unproven::default(),
             absent: Absent::default(),
@@ -223,7 +232,7 @@ impl Membership {
     /// Where to reach a member; `None` if its address is known to be another node's.
     pub fn target(&self, id: NodeId) -> Option<Target> {
         let peer = self.peers.get(&id).filter(|peer| !peer.address_taken)?;
-        Some(Target { id: Some(id), address: peer.member.address.clone() })
+        Some(peer.member.target())
     }
 
     /// Whether a member is known and live.
@@ -240,20 +249,23 @@ impl Membership {
     /// Merges the claims of another node. Suspicions come by [`Self::doubt`], with the name of the node that has them.
     pub fn merge(&mut self, claims: Vec<Member>, now: Instant) -> Merged {
         let mut merged = Merged::default();
-        for claim in claims {
-            if claim.id == self.me.id {
-                merged.refute = self.refute(&claim).or(merged.refute);
-                continue;
-            }
-            let raised = is_planted(Bug::RaisedByAnother) && claim.state == MemberState::Dead;
-            let claim = if raised { Member { incarnation: claim.incarnation + 1, state: MemberState::Alive, ..claim } } else { claim };
-            let suspected = self.deaths.contains(claim.id);
-            if let Some(changed) = self.take(claim, now) {
-                merged.cleared += usize::from(suspected && changed.state.is_live());
-                merged.changed.push(changed);
-            }
-        }
+        claims.into_iter().for_each(|claim| self.merge_one(claim, now, &mut merged));
         merged
+    }
+
+    /// Merges one claim, and adds to `merged` what it changed.
+    pub(crate) fn merge_one(&mut self, claim: Member, now: Instant, merged: &mut Merged) {
+        if claim.id == self.me.id {
+            merged.refute = self.refute(&claim).or(merged.refute);
+            return;
+        }
+        let raised = is_planted(Bug::RaisedByAnother) && claim.state == MemberState::Dead;
+        let claim = if raised { Member { incarnation: claim.incarnation + 1, state: MemberState::Alive, ..claim } } else { claim };
+        let suspected = self.deaths.contains(claim.id);
+        if let Some(changed) = self.take(claim, now) {
+            merged.cleared += usize::from(suspected && changed.state.is_live());
+            merged.changed.push(changed);
+        }
     }
 
     /// The incarnation to raise to, if a claim about this node is wrong.
@@ -267,7 +279,7 @@ impl Membership {
 
     /// Whether a claim about this node is wrong, and not about an earlier life. A claim that the incarnation on its way
     /// to the disk already refutes needs no second refutation.
-    fn denies(&self, claim: &Member) -> bool {
+    pub(crate) fn denies(&self, claim: &Member) -> bool {
         let wrong = claim.state > self.me.state || claim.address != self.me.address;
         claim.incarnation > self.me.incarnation.max(self.refuted) || claim.incarnation == self.me.incarnation.max(self.refuted) && wrong
     }
@@ -295,6 +307,7 @@ impl Membership {
         let Some(peer) = self.peers.remove(&id) else { return };
         self.fingerprint = self.fingerprint.wrapping_sub(peer.hash);
         self.live.remove(id);
+        self.trusted.remove(id);
         self.acquaintance.remove(id);
         self.absent.remove(id);
         self.deaths.remove(id);
@@ -318,9 +331,12 @@ impl Membership {
         is_news.then(|| self.claim(id)).flatten()
     }
 
-    /// Whether this node may call that address now. It always may if the member has answered there.
+    /// Whether this node may call that address now. It always may if the member has answered there, or is
+    /// trusted and has signed it.
     pub fn may_call(&mut self, target: &Target) -> bool {
-        let is_proven = |id: NodeId| self.has_met(id) && self.peers.get(&id).is_some_and(|peer| peer.member.address == target.address);
+        let is_proven = |id: NodeId| {
+            (self.has_met(id) || self.trusted.contains(id)) && self.peers.get(&id).is_some_and(|peer| peer.member.address == target.address)
+        };
         target.id.is_some_and(is_proven) || self.unproven.admits(&target.address)
     }
 
@@ -332,6 +348,9 @@ impl Membership {
     /// Replaces the claim held about a member, ends any suspicion, and puts the member into the lists of its new state.
     fn believe(&mut self, claim: Member, now: Instant) {
         let (id, state) = (claim.id, claim.state);
+        if claim.key_id() != id {
+            self.rotated.insert(claim.key_id(), id);
+        }
         let hash = hash_of(&self.hasher, &claim);
         let before = self.peers.get(&id).map(|peer| peer.hash);
         self.fingerprint = self.fingerprint.wrapping_sub(before.unwrap_or(0)).wrapping_add(hash);
@@ -346,7 +365,11 @@ impl Membership {
         self.acquaintance.on_state(id, state.is_live());
         if state.is_live() {
             self.live.insert(id);
+            if self.me.proof.is_some() && self.trusts(id) {
+                self.trusted.insert(id);
+            }
         } else {
+            self.trusted.remove(id);
             self.live.remove(id);
             if state != MemberState::Forgotten && !taken {
                 self.absent.enter(id, last_heard, now + FIRST_PAUSE);
@@ -535,6 +558,9 @@ impl Membership {
         if id == self.me.id {
             return Err(ForgetFault::Myself);
         }
+        if self.me.charter().is_some() && self.member(id).is_some_and(|member| member.owner() != self.me.owner()) {
+            return Err(ForgetFault::OtherOwner);
+        }
         if self.is_live(id) {
             return Err(ForgetFault::Live);
         }
@@ -554,6 +580,11 @@ impl Membership {
         }
     }
 
+    /// Signs this node's claim, for the incarnation that it has now.
+    pub(crate) fn sign(&mut self, credentials: &Credentials) {
+        self.be(credentials.sign_claim(self.me.clone()));
+    }
+
     /// This node is about to stop.
     pub fn leave(&mut self) {
         self.be(Member { state: MemberState::Left, ..self.me.clone() });
@@ -565,9 +596,10 @@ impl Membership {
         self.me = me;
     }
 
-    /// The live member to exchange with next.
+    /// The live member to exchange with next. At least every other one is trusted, however many nodes guests have.
     pub fn pick(&self, rng: &mut ChaCha8Rng) -> Option<NodeId> {
-        self.acquaintance.next(rng)
+        let is_mixed = (1..self.live.len()).contains(&self.trusted.len());
+        if is_mixed && rng.random() { self.trusted.draw(1, &[], rng).pop() } else { self.acquaintance.next(rng) }
     }
 
     /// Up to `count` different live members in random order, none of `except`. The cost depends on how many are picked.
@@ -623,11 +655,11 @@ impl Network for Membership {
         }
         let member = self.member(node).filter(|member| member.state == MemberState::Forgotten)?;
         // One that was expelled cannot come back.
-        Some(if member.proof.expels() { Duration::ZERO } else { VOTER_GRACE })
+        Some(if member.is_expelled() { Duration::ZERO } else { VOTER_GRACE })
     }
 
     fn has_met(&self, node: NodeId) -> bool {
-        Self::has_met(self, node)
+        Self::has_met(self, node) && self.speaks_for_history(node)
     }
 
     fn few(&self, n: usize, rng: &mut ChaCha8Rng) -> Vec<NodeId> {
@@ -646,7 +678,11 @@ impl Network for Membership {
 
 /// The hash of what the fingerprint covers of a claim.
 fn hash_of(hasher: &ItemHasher, member: &Member) -> u64 {
-    let class = if member.state.is_live() { "live" } else { member.shown_state() };
+    let class = match member.expulsion() {
+        Some(Expulsion { scope: Scope::Owner, .. }) => "expelled with its owner",
+        _ if member.state.is_live() => "live",
+        _ => member.shown_state(),
+    };
     hasher.fingerprint(format!("{} {} {} {class}", member.id, member.address, member.incarnation).as_bytes())
 }
 
@@ -659,14 +695,7 @@ mod tests {
 
     pub(super) fn member(n: u8, incarnation: u64, state: MemberState) -> Member {
         let key = PublicKey([n; 32]);
-        Member {
-            id: NodeId::from_public_key(&key.0),
-            address: format!("http://127.0.0.1:{n}"),
-            incarnation,
-            state,
-            key,
-            proof: Default::default(),
-        }
+        Member { id: NodeId::from_public_key(&key.0), address: format!("http://127.0.0.1:{n}"), incarnation, state, key, proof: None }
     }
 
     fn alone() -> Membership {

@@ -15,12 +15,14 @@
 mod admitting;
 mod commands;
 mod exchanging;
+mod expelling;
 mod fetching;
 mod hearing;
 mod history;
 mod identity;
 mod meeting;
 mod merging;
+mod owning;
 mod peers;
 mod probing;
 mod snapshot;
@@ -33,7 +35,8 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use self::identity::ending;
-use crate::admission::{Papers, Proof};
+use crate::admission::Credentials;
+use crate::allowance::Allowances;
 use crate::history::replica::{Asked, Replica};
 use crate::identity::{Conflict, Uniqueness};
 use crate::ids::{NodeId, PublicKey};
@@ -84,13 +87,13 @@ pub struct Config {
     /// Most nodes that vote on messages; up to [`crate::history::epoch::MAX_VOTERS`].
     pub voters: usize,
     /// This node's place in a closed network; `None` in an open one.
-    pub papers: Option<Papers>,
+    pub papers: Option<Credentials>,
 }
 
 /// The identity of a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Identity {
-    /// Public key; the node id is made from it.
+    /// Its first public key; the node id is made from it.
     pub key: PublicKey,
     /// Incarnation of this life, already on disk.
     pub incarnation: u64,
@@ -162,8 +165,9 @@ struct HolderSearch {
 #[derive(Debug)]
 pub struct Node<S> {
     cluster: String,
-    /// The key of the network, if it is closed.
-    network: Option<PublicKey>,
+    /// `None` in an open network.
+    credentials: Option<Credentials>,
+    allowances: Allowances,
     records: Records<S>,
     clock: HybridClock,
     membership: Membership,
@@ -239,19 +243,21 @@ impl<S: Store> Node<S> {
             incarnation: identity.incarnation,
             state: MemberState::Alive,
             key: identity.key,
-            proof: config.papers.as_ref().map_or(Proof::None, |papers| Proof::Admitted(Box::new(papers.admission))),
+            proof: None,
         };
+        let me = if let Some(credentials) = &config.papers { credentials.sign_claim(me) } else { me };
         let hasher = ItemHasher::new(&config.cluster);
         // What the node knows from before it came into a closed network does not count there.
         let (own, mut members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == me.id);
-        members.retain(|member| config.papers.is_none() == (member.proof == Proof::None));
+        members.retain(|member| config.papers.is_none() == member.proof.is_none());
         Ok(Self {
             history: Replica::new(me.id, config.voters, store.history(), now.instant)?,
-            telling: Telling::new(config.found, config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
+            telling: Telling::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
             unanswered: vec![],
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
-            network: config.papers.map(|papers| papers.network),
+            credentials: config.papers,
+            allowances: Allowances::default(),
             clock: HybridClock::default(),
             membership: Membership::new(me, members, hasher, now.instant),
             contacts: Contacts::new(config.bootstraps, introduced, now.instant),
@@ -281,7 +287,7 @@ impl<S: Store> Node<S> {
             next_refill: now.instant,
             next_without_room: now.instant,
             refill_after: None,
-            expelled: own.iter().any(|claim| claim.proof.expels()),
+            expelled: own.iter().any(Member::is_expelled),
             expelling: vec![],
             next_proof: now.instant,
             refused: None,
@@ -406,6 +412,9 @@ impl<S: Store> Node<S> {
         self.unsettled.extend(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
+            if let Some(credentials) = &self.credentials {
+                self.membership.sign(credentials);
+            }
             self.counters.refutations += 1;
             out.push(Output::Event(Event::Refuted(incarnation)));
             self.spread.tell_member(self.id(), None);
@@ -484,7 +493,7 @@ impl<S: Store> Node<S> {
         }
         out.extend(changed.iter().map(|member| Output::Event(Event::MemberChanged(member.id, member.state))));
         // Nobody can invent members of a closed network, and it must not forget any.
-        changed.retain(|member| self.membership.has_met(member.id) || member.proof != Proof::None);
+        changed.retain(|member| self.membership.has_met(member.id) || member.proof.is_some());
         if changed.is_empty() && refute.is_none() {
             return;
         }

@@ -87,6 +87,18 @@ bugs! {
     VoteTakenForMajority = "vote-taken-for-majority",
     /// A node that starts again reuses names that it may have sent and forgotten.
     NameGivenTwice = "name-given-twice",
+    /// A node takes a claim without checking its signatures.
+    ClaimUnchecked = "claim-unchecked",
+    /// A node believes what a guest says of the state of other owners' nodes.
+    SlanderBelieved = "slander-believed",
+    /// A node takes a version from a guest without checking its signature.
+    VersionUnchecked = "version-unchecked",
+    /// A node takes a guest's version of another owner's blob.
+    OwnerUnchecked = "owner-unchecked",
+    /// A node believes what a guest without the right to vote says of the history.
+    ReaderBelieved = "reader-believed",
+    /// The receipt of each node of a guest counts.
+    GuestCountedTwice = "guest-counted-twice",
 }
 
 std::thread_local! {

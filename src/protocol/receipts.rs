@@ -5,7 +5,7 @@
 //! receipt for which version, until record and payload are both on disk here.
 //!
 //! 1. A receipt is sent only for a version that is live in the persisted record and whose payload is held durably.
-//! 2. A node counts once, however often it answers.
+//! 2. A node counts once, however often it answers. All nodes of a guest count once together.
 //! 3. Both tables are bounded. Beyond the bound, the asking half refuses a write, and the answering half drops the
 //!    request; the asking node then turns to other peers.
 

@@ -86,6 +86,7 @@ struct Session {
     calls: u32,
     /// How many differences it found.
     differences: usize,
+    begun: Instant,
     /// When it last made a call.
     asked: Instant,
     /// The records it brought that changed something, as long as they are few enough to be pushed on.
@@ -140,12 +141,18 @@ impl Reconciliation {
             open: 0,
             calls: 0,
             differences: 0,
+            begun: now,
             asked: now,
             brought: vec![],
         };
         let found = session.finding.on_cells(cells, counters);
         session.found(found, counters);
         self.session = Some(session);
+    }
+
+    /// How long the reconciliation under way has taken.
+    pub(crate) fn age(&self, now: Instant) -> Duration {
+        self.session.as_ref().map_or(Duration::ZERO, |session| now.since(session.begun))
     }
 
     /// The peer of the reconciliation under way.

@@ -75,11 +75,21 @@ impl Record {
         join
     }
 
+    /// Whether this record has that version, or one that dominates it.
+    pub fn covers(&self, version: &Version) -> bool {
+        self.versions.iter().any(|held| held == version || held.dominates(version))
+    }
+
+    /// Drops the version that comes last in the order of winners.
+    pub(crate) fn drop_last(&mut self) {
+        self.versions.pop();
+    }
+
     /// Adds a version; returns whether anything changed.
     ///
     /// A version that is dominated by one already here changes nothing; one that dominates others replaces them.
     pub fn insert(&mut self, version: Version) -> bool {
-        if self.versions.iter().any(|held| *held == version || held.dominates(&version)) {
+        if self.covers(&version) {
             return false;
         }
         self.versions.retain(|held| is_planted(Bug::CoveredKept) || !version.dominates(held));

@@ -300,7 +300,7 @@ mod tests {
     use crate::version::Content;
 
     fn peer(n: u8) -> Target {
-        Target { id: Some(node(n)), address: format!("http://n{n}") }
+        Target::new(Some(node(n)), format!("http://n{n}"))
     }
 
     fn blob(n: u64) -> BlobId {

@@ -139,6 +139,8 @@ impl Want {
 #[derive(Debug)]
 struct Running {
     from: NodeId,
+    /// Transfers from all nodes of a guest count as from one peer.
+    account: NodeId,
     large: bool,
     hashes: BTreeSet<ContentHash>,
 }
@@ -254,7 +256,7 @@ impl Transfers {
         let large = want.missing.size > SMALL;
         let at_it: Vec<NodeId> = want.running.iter().filter_map(|transfer| self.holder(*transfer)).collect();
         let candidates: Vec<NodeId> = want.usable(members).filter(|node| !at_it.contains(node)).collect();
-        if let Some(candidate) = candidates.iter().find(|node| self.is_free(**node, large)) {
+        if let Some(candidate) = candidates.iter().find(|node| self.is_free(members.account(**node), large)) {
             return Choice::Holder(*candidate);
         }
         if !candidates.is_empty() && want.waiters.is_empty() && at_it.is_empty() {
@@ -262,7 +264,7 @@ impl Transfers {
         }
         let except: Vec<NodeId> = want.tried.iter().chain(&candidates).chain(&at_it).copied().collect();
         let strangers = if want.has_asked_strangers() { vec![] } else { members.pick_some(RANDOM_TRIES, &except, rng) };
-        match strangers.iter().copied().find(|stranger| self.is_free(*stranger, large)) {
+        match strangers.iter().copied().find(|stranger| self.is_free(members.account(*stranger), large)) {
             Some(stranger) => Choice::Holder(stranger),
             None if candidates.is_empty() && strangers.is_empty() => Choice::Nobody,
             None => Choice::AllBusy,
@@ -271,7 +273,7 @@ impl Transfers {
 
     fn is_free(&self, node: NodeId, large: bool) -> bool {
         let count = |large_only: bool, of: Option<NodeId>| {
-            let counts = |running: &&Running| (running.large || !large_only) && of.is_none_or(|of| running.from == of);
+            let counts = |running: &&Running| (running.large || !large_only) && of.is_none_or(|of| running.account == of);
             self.running.values().filter(counts).count()
         };
         let room = count(false, Some(node)) < MAX_RUNNING_PER_PEER;
@@ -296,7 +298,7 @@ impl Transfers {
             }
         }
         let large = wants.first().is_some_and(|missing| missing.size > SMALL);
-        self.running.insert(transfer, Running { from, large, hashes: hashes.into_iter().collect() });
+        self.running.insert(transfer, Running { from, account: members.account(from), large, hashes: hashes.into_iter().collect() });
         Some(Fetch { transfer, from: target, wants })
     }
 
@@ -472,7 +474,7 @@ mod tests {
             incarnation: 1,
             state: MemberState::Alive,
             key: PublicKey([n; 32]),
-            proof: Default::default(),
+            proof: None,
         };
         Membership::new(member(0), (1..=count).map(member).collect(), ItemHasher::new("x"), Instant(0))
     }

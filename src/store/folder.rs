@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
 use faults::{Faults, Operation};
@@ -76,9 +77,22 @@ pub enum OpenError {
         /// The cluster asked for.
         wanted: String,
     },
-    /// It belongs to a node of another closed network than the invitation.
-    #[error("the data folder belongs to a node of another closed network than the invitation: name another folder with --data")]
+    /// It belongs to a node of another closed network or owner than the invitation.
+    #[error("the data folder belongs to a node of another closed network or owner than the invitation: name another folder with --data")]
     OtherNetwork,
+    /// It has blobs, and the invitation is for a node of a guest.
+    #[error("a node of a guest must begin without blobs, because those of this folder are not signed: name a new folder with --data")]
+    NotEmpty,
+    /// It belongs to a closed network whose members did not sign their claims.
+    #[error(
+        "the data folder belongs to a closed network of an earlier version: start one node with --closed, and the others with its new invitation (--join); blobs and messages stay"
+    )]
+    OlderNetwork,
+    /// The node cannot replace its key.
+    #[error(
+        "--new-key is for members of a closed network, at most {MAX_SUCCESSORS} times each; --restored makes this node a new one with the same blobs"
+    )]
+    NoSuccessor,
     /// A file or folder cannot be made, read or written.
     #[error("{}: {source}: check its owner, its permissions and its disk space, or name another folder with --data", .path.display())]
     Io {

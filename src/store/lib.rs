@@ -56,9 +56,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use ed25519_dalek::SigningKey;
-use gossip_cdn_protocol::admission::{Entry, Papers};
+use gossip_cdn_protocol::admission::{Credentials, Entry, Papers};
 use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey};
+use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::sketch::SketchHasher;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::summary::Summary;
@@ -118,6 +118,15 @@ pub enum Reserve {
     Bytes(u64),
 }
 
+/// Why a node takes a new key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NewKey {
+    /// The folder is a copy or came from a backup, so it becomes another node.
+    Restored,
+    /// The old key signs the new one, so it stays the same node of its closed network.
+    Rotated,
+}
+
 /// How a store is opened.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -127,10 +136,10 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Disk space that uploads leave free.
     pub reserve: Reserve,
-    /// An Ed25519 seed from a secure random source, used if the folder is new or restored.
+    /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
-    /// The folder is a copy or came from a backup. It keeps its blobs and takes a new key.
-    pub restored: bool,
+    /// Why the node takes a new key, if it does. It keeps its blobs.
+    pub new_key: Option<NewKey>,
     /// How the node comes into a closed network, unless it belongs to one already.
     pub entry: Option<Entry>,
 }
@@ -138,9 +147,9 @@ pub struct Options {
 /// The identity of this node in one life.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Ed25519 seed.
+    /// Ed25519 seed of its present key.
     pub secret: [u8; 32],
-    /// Ed25519 public key.
+    /// Its first Ed25519 public key.
     pub public: [u8; 32],
     /// The node id made from the public key.
     pub id: NodeId,
@@ -153,10 +162,15 @@ pub struct Identity {
 impl Identity {
     /// The identity of the node with that key, in that life. `papers` are those that it had before.
     fn new(secret: [u8; 32], incarnation: u64, papers: Option<&Papers>, entry: Option<&Entry>) -> Self {
-        let public = SigningKey::from_bytes(&secret).verifying_key().to_bytes();
-        let key = PublicKey(public);
-        let papers = papers.map(|papers| papers.renewed(key, entry)).or_else(|| Some(entry?.papers(key)));
+        let key = SecretKey::from(secret);
+        let papers = papers.map(|papers| papers.renewed(&key, entry)).or_else(|| Some(entry?.papers(&key)));
+        let PublicKey(public) = papers.as_ref().map_or(key.public(), |papers| papers.first);
         Self { secret, public, id: NodeId::from_public_key(&public), incarnation, papers }
+    }
+
+    /// What the core needs to sign; `None` in an open network.
+    pub fn credentials(self) -> Option<Credentials> {
+        Some(Credentials { papers: self.papers?, key: self.secret.into() })
     }
 }
 
@@ -633,7 +647,7 @@ mod tests {
             incarnation,
             state: MemberState::Alive,
             key: PublicKey([n; 32]),
-            proof: Default::default(),
+            proof: None,
         };
         assert_eq!(fixture.store.contacts().unwrap(), Vec::<String>::new());
         let mut change = Persist { members: vec![member(1, 1), member(2, 1)], contacts: Some(vec!["http://a".into()]), ..persist(&[]) };

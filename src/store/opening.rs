@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::admission::{Entry, Papers};
 use gossip_cdn_protocol::item::ItemHasher;
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::summary::Summary;
 use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
 use tokio::sync::mpsc;
@@ -37,7 +39,7 @@ use super::view::memtable::Memtable;
 use super::view::{Recent, View, read_rows};
 use super::writer::committer::Committer;
 use super::writer::queue::{Queue, Request};
-use super::{Identity, OpenError, Options, Shared, lock, unless_damaged};
+use super::{Identity, NewKey, OpenError, Options, Shared, Usage, lock, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -60,6 +62,8 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
     }
     let view = || recent.view(|| base.begin_read());
     let (identity, usage) = unless_damaged(|| Ok((identity(&view()?, &options)?, view()?.meta(tables::USAGE)?))).map_err(refused)?;
+    unless_damaged(|| check_entry(&view()?, &identity)).map_err(refused)??;
+    let identity = if options.new_key == Some(NewKey::Rotated) { rotated(identity, options.fresh_key)? } else { identity };
     let invited = invited(&identity, options.entry.as_ref())?;
     let damages = Damages::default();
     damages.count(|counts| counts.records += damaged as u64);
@@ -82,7 +86,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         lives: 0.into(),
         identity: Mutex::new(identity.clone()),
         hasher,
-        options: Options { restored: false, entry: None, ..options },
+        options: Options { new_key: None, entry: None, ..options },
         database: base,
         folder,
     });
@@ -246,7 +250,7 @@ fn journal_key(database: &Database) -> Result<Option<[u8; 32]>, Error> {
 /// The identity of this node in its next life.
 fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
     let known = rows.get(tables::META, tables::SECRET)?.and_then(|row| <[u8; 32]>::try_from(row.value()).ok());
-    let (secret, lives) = match known.filter(|_| !options.restored) {
+    let (secret, lives) = match known.filter(|_| options.new_key != Some(NewKey::Restored)) {
         Some(secret) => (secret, rows.meta::<u64>(tables::INCARNATION)?.unwrap_or_default()),
         None => (options.fresh_key, 0),
     };
@@ -254,10 +258,28 @@ fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
     Ok(Identity::new(secret, lives.saturating_add(1), papers.as_ref(), options.entry.as_ref()))
 }
 
+/// The same node with another key.
+fn rotated(identity: Identity, secret: [u8; 32]) -> Result<Identity, OpenError> {
+    let papers = identity.papers.and_then(|papers| papers.rotated(&identity.secret.into(), SecretKey::from(secret).public()));
+    Ok(Identity { secret, papers: Some(papers.ok_or(OpenError::NoSuccessor)?), ..identity })
+}
+
+/// Whether what the folder holds allows the node the place in a network that it is about to take.
+fn check_entry(rows: &View, identity: &Identity) -> Result<Result<(), OpenError>, Error> {
+    let usage: Usage = rows.meta(tables::USAGE)?.unwrap_or_default();
+    let brings_blobs = usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::PAPERS)?;
+    Ok(match &identity.papers {
+        // It must not become a node of an open network unasked.
+        None if rows.has(tables::META, tables::OLDER_PAPERS)? => Err(OpenError::OlderNetwork),
+        Some(papers) if brings_blobs && papers.admission.owner() != OwnerId::FOUNDER => Err(OpenError::NotEmpty),
+        Some(_) | None => Ok(()),
+    })
+}
+
 /// The addresses of members in an invitation that the node has taken; `None` without one.
 fn invited(identity: &Identity, entry: Option<&Entry>) -> Result<Option<Vec<String>>, OpenError> {
     match (&identity.papers, entry) {
-        (Some(papers), Some(Entry::Invited(invitation))) if papers.network == invitation.network => Ok(Some(invitation.addresses.clone())),
+        (Some(papers), Some(Entry::Invited(invitation))) if papers.fit(invitation) => Ok(Some(invitation.addresses.clone())),
         (Some(_), Some(Entry::Invited(_))) => Err(OpenError::OtherNetwork),
         _ => Ok(None),
     }
@@ -359,7 +381,7 @@ mod tests {
         assert_eq!((first.incarnation, second.incarnation), (1, 2));
         assert_eq!((first.id, first.secret), (second.id, second.secret));
         assert_eq!(first.id, NodeId::from_public_key(&first.public));
-        let restored = open(Options { fresh_key: [9; 32], restored: true, ..options() });
+        let restored = open(Options { fresh_key: [9; 32], new_key: Some(NewKey::Restored), ..options() });
         assert_eq!((restored.incarnation, restored.secret), (1, [9; 32]));
         assert_ne!(restored.id, first.id);
     }
@@ -378,7 +400,7 @@ mod tests {
         let (store, writer) = Store::open(dir.path(), options()).unwrap();
         assert_eq!(store.identity().incarnation, 41);
         drop((store, writer));
-        let (store, _writer) = Store::open(dir.path(), Options { restored: true, ..options() }).unwrap();
+        let (store, _writer) = Store::open(dir.path(), Options { new_key: Some(NewKey::Restored), ..options() }).unwrap();
         assert_eq!(store.blob(blob(1)).unwrap(), Some(record));
     }
 

@@ -7,19 +7,19 @@ use gossip_cdn_cluster::{Node, alive, eventually, node_binary, send};
 use serde_json::json;
 
 /// Runs a command of the command line at a node. Returns what it prints.
-fn run(node: &Node, command: &[&str]) -> String {
+pub(crate) fn run(node: &Node, command: &[&str]) -> String {
     let output = Command::new(node_binary()).args(command).args(["--node", &node.server.url]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Starts a node with the command that `invite` has printed.
-fn join(printed: &str) -> Node {
+pub(crate) fn join(printed: &str) -> Node {
     let invitation = printed.trim().strip_prefix("gossip-cdn node --join ").unwrap();
     Node::start(&["--join", invitation])
 }
 
-fn states(node: &Node) -> Vec<String> {
+pub(crate) fn states(node: &Node) -> Vec<String> {
     let members = node.get("/members").json();
     let mut states: Vec<_> =
         members["members"].as_array().unwrap().iter().map(|member| member["state"].as_str().unwrap().to_owned()).collect();

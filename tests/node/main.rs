@@ -32,6 +32,7 @@ mod messages;
 mod middleman;
 mod network;
 mod openapi;
+mod owners;
 mod page;
 mod ranges;
 mod readers;

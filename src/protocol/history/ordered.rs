@@ -259,7 +259,12 @@ impl Ordered {
 
     /// The number of this node's last message in the order.
     pub fn own(&self) -> u64 {
-        self.ordered.get(&self.me).map_or(0, |last| *last)
+        self.last_ordered(self.me)
+    }
+
+    /// The number of an origin's last message in the order.
+    pub(super) fn last_ordered(&self, origin: NodeId) -> u64 {
+        self.ordered.get(&origin).map_or(0, |last| *last)
     }
 
     /// A message that this node stores itself is to be ordered.
@@ -360,7 +365,7 @@ impl Ordered {
     /// Removes an origin's waiting messages up to its last one in the order: they are ordered, or never will be. Later
     /// ones go on waiting.
     fn forget_ordered(&mut self, origin: NodeId) {
-        let last = self.ordered.get(&origin).map_or(0, |last| *last);
+        let last = self.last_ordered(origin);
         let [first, last] = [0, last].map(|sequence| MessageId { origin, channel: Channel::Ordered, sequence });
         while let Some(id) = self.waiting.range(first..=last).next().map(|(id, _)| *id) {
             self.drop_waiting(id);

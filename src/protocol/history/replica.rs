@@ -23,6 +23,7 @@ mod catching_up;
 mod hearing;
 mod joining;
 mod names;
+mod readers;
 mod routing;
 mod seating;
 mod speaking;
@@ -77,7 +78,7 @@ pub trait Network {
     /// `None` for all others.
     fn vacated_after(&self, node: NodeId) -> Option<Duration>;
 
-    /// Whether that node has answered this one at its address.
+    /// Whether that node has answered this one at its address, and is no mere reader of the history.
     fn has_met(&self, node: NodeId) -> bool;
 
     /// At most `n` random live peers.

@@ -1,37 +1,83 @@
-//! Who belongs to a closed network. In an open one everybody does, and nobody can be expelled.
+//! Who belongs to a closed network, and which claims about its members a node takes. In an open network every node
+//! belongs, and no claim is signed.
 
-use std::time::Duration;
-
-use crate::admission::{NotAdmitted, Proof, Signature};
+use crate::admission::{MAX_NODES_OF_GUEST, NotAdmitted};
+use crate::allowance;
+use crate::horizon::MODEST;
 use crate::ids::{NodeId, PublicKey};
-use crate::io::{ClientCall, Event, ForgetFault, Outbox, Output, Persist, Reply, Target};
+use crate::io::{Outbox, Target};
 use crate::member::{Member, MemberState};
-use crate::node::{After, Node, Purpose};
+use crate::node::{Node, Purpose};
+use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::time::Now;
 use crate::wire::{Answer, Envelope, MembersRequest, Request};
 
-/// How long a member that is to be expelled may take to give up its vote. With few nodes this takes some seconds.
-const VACATING: Duration = Duration::from_secs(10);
-/// How often nodes that were expelled and still call are sent the proof of it.
-const PROOF_INTERVAL: Duration = Duration::from_secs(1);
+/// Where claims come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Informant {
+    /// A node that has shown its key.
+    Node(NodeId),
+    /// The address through which an operator has this node enter the network. The members there came long ago, with
+    /// invitations that have ended.
+    Entrance,
+    /// A bootstrap node, or any other address.
+    Unknown,
+}
 
 impl<S: Store> Node<S> {
-    /// Whether this node listens to the sender of a request: to every member, and to a newcomer that shows its
-    /// admission in an exchange of members.
-    pub(super) fn hears(&self, now: Now, request: &Envelope<Request>) -> Result<(), NotAdmitted> {
-        let Some(network) = self.network else { return Ok(()) };
+    /// The key of the network, if it is closed.
+    pub(super) fn network(&self) -> Option<PublicKey> {
+        self.credentials.as_ref().map(|credentials| credentials.papers.network)
+    }
+
+    /// The member that has this key now. A key is named by the id made from it.
+    pub fn member_with(&self, key: NodeId) -> Result<NodeId, NotAdmitted> {
+        match self.membership.caller(key) {
+            _ if self.credentials.is_none() => Ok(key),
+            None => Err(NotAdmitted::Uninvited),
+            Some(member) if member.is_expelled() => Err(NotAdmitted::Expelled),
+            Some(member) if member.key_id() != key => Err(NotAdmitted::OldKey),
+            Some(member) => Ok(member.id),
+        }
+    }
+
+    /// Whether the node with that key is a member.
+    pub fn admits(&self, key: NodeId) -> bool {
+        self.member_with(key).is_ok()
+    }
+
+    /// The id of a request's sender, if this node listens to it: to every member, and to a newcomer or a new key that
+    /// shows its claim in an exchange of members.
+    pub(super) fn hears(&self, now: Now, request: &Envelope<Request>) -> Result<NodeId, NotAdmitted> {
         // Others may not know it yet.
         if self.expelled {
             return Err(NotAdmitted::Outside);
         }
-        if let Some(member) = self.membership.member(request.sender) {
-            return if member.proof.expels() { Err(NotAdmitted::Expelled) } else { Ok(()) };
-        }
+        let known = self.member_with(request.sender);
         // A newcomer sends its own claim alone. So a stranger costs the check of one claim.
-        let Request::Members(MembersRequest { members, .. }) = &request.body else { return Err(NotAdmitted::Uninvited) };
-        let [own] = &members[..] else { return Err(NotAdmitted::Uninvited) };
-        self.lets_in(now, request.sender, own, network)
+        let (Err(NotAdmitted::Uninvited), Request::Members(MembersRequest { members, .. })) = (known, &request.body) else { return known };
+        let [own] = &members[..] else { return known };
+        if own.key_id() != request.sender || own.incarnation > MODEST || !self.is_proven(own) {
+            return known;
+        }
+        match self.membership.member(own.id) {
+            held if own.is_expelled() || held.is_some_and(Member::is_expelled) => Err(NotAdmitted::Expelled),
+            Some(_) => Ok(own.id),
+            None => self.lets_in(now, Informant::Unknown, own).map(|()| own.id),
+        }
+    }
+
+    /// Whether an answer may come from this network: it names a member as its sender, or has a valid claim of its sender.
+    pub(super) fn is_from_inside(&self, answer: &Envelope<Answer>) -> bool {
+        match (self.membership.member(answer.sender), &answer.body) {
+            _ if self.credentials.is_none() => true,
+            (Some(member), _) => !member.is_expelled(),
+            (None, Answer::Members(list)) => {
+                list.members.iter().find(|claim| claim.id == answer.sender).is_some_and(|own| self.is_proven(own))
+            }
+            (None, _) => false,
+        }
     }
 
     /// Shows this node's admission to a member of the closed network, and takes its list of members.
@@ -40,108 +86,66 @@ impl<S: Store> Node<S> {
         self.call(target, request, Purpose::Admission(member), out);
     }
 
-    /// Sends a node that was expelled the proof of it, now and then, so that it stops calling.
-    pub(super) fn tell_expelled(&mut self, now: Now, node: NodeId) {
-        if now.instant >= self.next_proof {
-            self.next_proof = now.instant + PROOF_INTERVAL;
-            self.spread.push_member(node, node);
+    /// What this node believes of a claim; `None` if nothing, or nothing new.
+    pub(super) fn credit(&mut self, now: Now, from: Informant, mut claim: Member) -> Option<Member> {
+        if self.credentials.is_none() {
+            return claim.proof.is_none().then_some(claim);
         }
-    }
-
-    /// Whether a node that is no member yet shows with its claim that it may become one now.
-    fn lets_in(&self, now: Now, node: NodeId, claim: &Member, network: PublicKey) -> Result<(), NotAdmitted> {
-        match &claim.proof {
-            Proof::Admitted(admission) if claim.id == node && admission.admits(network, claim.key) => {
-                admission.joins(now.wall, self.membership.others().map(|(member, _)| member))
+        let is_mine = claim.id == self.id();
+        if !is_mine {
+            claim.state = self.believed_state(from, &claim);
+        }
+        let held = self.membership.member(claim.id);
+        // A claim about this node may show a twin, even if it is older than this node's own.
+        let is_news = held.is_none_or(|held| if is_mine { claim != *held } else { claim.overrides(held) });
+        let is_welcome = held.is_some() || self.lets_in(now, from, &claim).is_ok();
+        if !is_news || !is_welcome || claim.incarnation > MODEST {
+            return None;
+        }
+        if let Informant::Node(from) = from {
+            if self.debt(now, from) >= allowance::REFUSED {
+                return None;
             }
-            Proof::None | Proof::Admitted(_) | Proof::Expelled(_) => Err(NotAdmitted::Uninvited),
+            let accuses = is_mine && claim.incarnation == self.membership.me().incarnation && self.membership.denies(&claim);
+            self.charge(now, from, if accuses { allowance::REFUTATION } else { allowance::CLAIM });
+        }
+        (self.is_proven(&claim) || is_planted(Bug::ClaimUnchecked)).then_some(claim)
+    }
+
+    /// The state in a claim is not signed. If the informant's word does not count, this node finds out for itself.
+    fn believed_state(&self, from: Informant, claim: &Member) -> MemberState {
+        let is_dead_here = |held: &Member| held.state == MemberState::Dead && held.incarnation == claim.incarnation;
+        let has_left = claim.state == MemberState::Left && self.membership.member(claim.id).is_some_and(is_dead_here);
+        if claim.is_expelled() {
+            MemberState::Forgotten
+        } else if self.vouches_for(from, claim) || has_left || is_planted(Bug::SlanderBelieved) {
+            claim.state
+        } else {
+            MemberState::Alive
         }
     }
 
-    /// Whether an answer comes from this network: from a member, or from a node that may become one. A newcomer knows no
-    /// member, and meets old ones whose invitations have ended.
-    pub(super) fn trusts(&self, now: Now, answer: &Envelope<Answer>) -> bool {
-        let Some(network) = self.network else { return true };
-        if let Some(member) = self.membership.member(answer.sender) {
-            return !member.proof.expels();
-        }
-        let Answer::Members(list) = &answer.body else { return false };
-        let Some(own) = list.members.iter().find(|claim| claim.id == answer.sender) else { return false };
-        match self.lets_in(now, answer.sender, own, network) {
-            Ok(()) => true,
-            Err(NotAdmitted::Ended | NotAdmitted::Used) => self.membership.others().next().is_none(),
-            Err(NotAdmitted::Uninvited | NotAdmitted::Expelled | NotAdmitted::Outside) => false,
-        }
+    fn vouches_for(&self, from: Informant, claim: &Member) -> bool {
+        matches!(from, Informant::Node(from) if self.membership.speaks_for(from, claim.owner()))
     }
 
-    /// Whether this node gives payloads to another one.
-    pub fn admits(&self, node: NodeId) -> bool {
-        self.network.is_none() || self.membership.member(node).is_some_and(|member| !member.proof.expels())
+    fn is_proven(&self, claim: &Member) -> bool {
+        self.network().is_some_and(|network| claim.is_proven(network, self.membership.member(claim.id)))
     }
 
-    /// Keeps the claims about nodes of this network, and those that show that a node was expelled from it.
-    pub(super) fn proven(&mut self, mut claims: Vec<Member>, out: &mut Outbox) -> Vec<Member> {
-        claims.retain(|claim| match self.network {
-            None => claim.proof == Proof::None,
-            // Most claims show what the one before has shown.
-            Some(network) => {
-                let is_known = self.membership.member(claim.id).is_some_and(|held| held.proof == claim.proof);
-                is_known || claim.proof.holds(network, claim.key)
-            }
-        });
-        let me = self.id();
-        let own: Vec<Member> = claims.extract_if(.., |claim| claim.id == me && claim.proof.expels()).collect();
-        if !own.is_empty() && !std::mem::replace(&mut self.expelled, true) {
-            out.push(Output::Event(Event::Expelled));
-            self.persist(Persist { members: own, ..Persist::default() }, After::default(), out);
+    /// Whether a node that is no member yet may become one now, if the signatures of its claim hold.
+    fn lets_in(&self, now: Now, from: Informant, claim: &Member) -> Result<(), NotAdmitted> {
+        let proof = claim.proof.as_ref().ok_or(NotAdmitted::Uninvited)?;
+        if from == Informant::Entrance || matches!(from, Informant::Node(from) if self.membership.trusts(from)) {
+            return Ok(());
         }
-        claims
-    }
-
-    /// Expels a member. If it votes on messages, it has a moment to give up its vote.
-    pub(super) fn on_expel(&mut self, now: Now, call: ClientCall, id: NodeId, signature: Signature, out: &mut Outbox) {
-        let expelled = match self.membership.member(id) {
-            None => Err(ForgetFault::Unknown),
-            Some(_) if id == self.id() => Err(ForgetFault::Myself),
-            Some(held) => match &held.proof {
-                Proof::None => Err(ForgetFault::NotSigned),
-                Proof::Expelled(_) => Ok(held.clone()),
-                Proof::Admitted(admission) => {
-                    let proof = Proof::Expelled(Box::new(admission.expelled(signature)));
-                    let is_signed = self.network.is_some_and(|network| proof.holds(network, held.key));
-                    let member = Member { state: MemberState::Forgotten, proof, ..held.clone() };
-                    is_signed.then_some(member).ok_or(ForgetFault::NotSigned)
-                }
-            },
-        };
-        match expelled {
-            Ok(member) if self.membership.is_live(id) && self.history.epoch().voters.contains(&id) => {
-                // Of two voters, the other one could decide nothing alone afterwards.
-                self.membership.vacating.insert(id);
-                self.expelling.push((call, member, now.instant + VACATING));
-            }
-            Ok(member) => self.expel(now, call, member, out),
-            Err(fault) => out.push(Output::Reply(call, Reply::Forget(Err(fault)))),
+        let known = self.membership.proofs_of(claim.owner());
+        if claim.charter().is_some() && known.len() >= MAX_NODES_OF_GUEST {
+            Err(NotAdmitted::TooMany)
+        } else if claim.is_expelled() || self.vouches_for(from, claim) {
+            Ok(())
+        } else {
+            proof.admission.joins(now.wall, &known)
         }
-    }
-
-    /// Expels the members that have given up their votes, or whose time for that is over.
-    pub(super) fn end_expelling(&mut self, now: Now, out: &mut Outbox) {
-        let voters = &self.history.epoch().voters;
-        let due: Vec<_> =
-            self.expelling.extract_if(.., |(_, member, until)| now.instant >= *until || !voters.contains(&member.id)).collect();
-        for (call, member, _) in due {
-            self.membership.vacating.remove(&member.id);
-            self.expel(now, call, member, out);
-        }
-    }
-
-    /// The reply waits for the disk, as when a member is forgotten.
-    fn expel(&mut self, now: Now, call: ClientCall, member: Member, out: &mut Outbox) {
-        self.membership.merge(vec![member.clone()], now.instant);
-        out.push(Output::Event(Event::MemberChanged(member.id, member.state)));
-        self.spread.tell_member(member.id, None);
-        let after = After { forgotten: Some((call, member.clone())), ..After::default() };
-        self.persist(Persist { members: vec![member], ..Persist::default() }, after, out);
     }
 }

@@ -37,7 +37,7 @@ impl<S: Store> Node<S> {
             Command::Say(say) => self.on_say(now, call, say, out),
             Command::AdoptHistory(id) => self.on_adopt(now, call, id, out),
             Command::Forget(id) => self.on_forget(now, call, id, out),
-            Command::Expel(id, signature) => self.on_expel(now, call, id, signature, out),
+            Command::Expel(id, expulsion) => self.on_expel(now, call, id, expulsion, out),
             Command::Conclude => self.on_conclude(now, call, out),
             Command::Leave => self.on_leave(call, out),
         }
@@ -51,6 +51,9 @@ impl<S: Store> Node<S> {
             return Ok(Err(WriteFault::Busy));
         }
         let blob = write.blob.unwrap_or_else(|| self.new_blob_id());
+        if !self.may_write(blob) {
+            return Ok(Err(WriteFault::OtherOwner));
+        }
         let key = self.records.key(blob);
         let before = self.records.record(key)?;
         let content = match new_content(&write, &before) {
@@ -80,6 +83,9 @@ impl<S: Store> Node<S> {
         let more = restored.map(|version| version.more.clone()).unwrap_or_default();
         let mut version = Version { stamp, origin, content, clock, more };
         version.compare_seconds(before.versions());
+        if let Some(credentials) = &self.credentials {
+            credentials.sign_version(blob, &mut version);
+        }
         let replaced = before.winner().is_some_and(|winner| winner.content.payload().is_some());
         let written = Written { blob, version: version.id(), payload: version.content.payload().cloned(), replaced, copies: 1 };
         let mut record = before.clone();
@@ -122,7 +128,7 @@ impl<S: Store> Node<S> {
         use rand::Rng;
         let mut bytes = [0; 16];
         self.rng.fill_bytes(&mut bytes);
-        BlobId(uuid::Builder::from_random_bytes(bytes).into_uuid())
+        BlobId::random(self.membership.me().owner(), bytes)
     }
 
     fn on_want(&mut self, now: Now, call: ClientCall, missing: Missing, out: &mut Outbox) -> Result<(), StoreFault> {
@@ -147,7 +153,7 @@ impl<S: Store> Node<S> {
             return Ok(());
         };
         let me = self.membership.me();
-        let holders = if self.records.holds(hash)? { vec![(me.id, me.address.clone())] } else { vec![] };
+        let holders = if self.records.holds(hash)? { vec![me.clone()] } else { vec![] };
         let asked = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
         let found = Holders { version, holders, asked: asked.len(), members: self.membership.met_count() + 1 };
         if asked.is_empty() {
@@ -176,9 +182,9 @@ impl<S: Store> Node<S> {
     /// Exchanges member lists with the node at that address.
     pub(super) fn introduce(&mut self, address: String, call: Option<ClientCall>, out: &mut Outbox) {
         // Whoever answers there may be a stranger. A closed network tells it nothing about others.
-        let members = if self.network.is_some() { vec![self.membership.me().clone()] } else { self.membership.list() };
+        let members = if self.credentials.is_some() { vec![self.membership.me().clone()] } else { self.membership.list() };
         let request = Request::Members(MembersRequest { members, full: true });
-        let target = crate::io::Target { id: None, address: address.clone() };
+        let target = crate::io::Target::new(None, address.clone());
         self.call(target, request, Purpose::Introduction(address, call), out);
     }
 
@@ -236,7 +242,7 @@ impl<S: Store> Node<S> {
         })
     }
 
-    /// The members that this node knows, itself included.
+    /// The members that this node knows, itself first.
     pub fn members(&self, now: Now) -> Vec<MemberView> {
         let me = MemberView { member: self.membership.me().clone(), is_self: true, last_heard: Some(std::time::Duration::ZERO) };
         let others = self.membership.others().map(|(member, heard)| MemberView {

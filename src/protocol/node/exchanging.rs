@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use crate::allowance;
 use crate::ids::NodeId;
 use crate::io::{CallFault, Misbehaviour, Outbox};
 use crate::node::merging::Via;
@@ -16,11 +17,13 @@ use crate::wire::{Answer, Compared, Digest, FIRST_CELLS, MAX_RECORDS, RecordsAns
 
 /// How often a node without room on its disk compares its records with others'.
 const WITHOUT_ROOM: Duration = Duration::from_secs(30);
+/// After this time a reconciliation with a guest gives way to one with another owner's node.
+const TURN: Duration = Duration::from_secs(2);
 
 impl<S: Store> Node<S> {
     /// The digest with which this node opens an exchange.
     pub(super) fn digest(&self, now: Now) -> Digest {
-        let occupied = self.snapshot.is_under_way() || self.reconciliation.is_occupied(now.instant);
+        let occupied = self.snapshot.is_under_way() || self.reconciliation.is_occupied(now.instant) && self.lingering_guest(now).is_none();
         Digest {
             root: self.records.summary().root(),
             members: self.membership.fingerprint(),
@@ -36,14 +39,14 @@ impl<S: Store> Node<S> {
         let members = Some(ours.members).filter(|members| *members != theirs.members);
         let history = self.history.head().filter(|_| ours.history != theirs.history);
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
-            self.served.close(peer);
+            self.served.close(self.membership.account(peer));
             return Compared { members, history, ..Compared::default() };
         }
         let (sketch, met) = (self.records.summary().sketch(), self.membership.has_met(peer));
         let number = self.rng.random();
         // A node that takes a snapshot gets all records from it, so it needs no cells.
         let wanted = !theirs.occupied && !self.snapshot.is_under_way();
-        let opened = wanted && self.served.open((peer, met), number, sketch, now.instant);
+        let opened = wanted && self.served.open((self.membership.account(peer), met), number, sketch, now.instant);
         let cells = if opened { sketch.cells().iter().take(FIRST_CELLS).copied().collect() } else { vec![] };
         Compared { members, history, root: Some(ours.root), sketch: opened.then_some(number), cells }
     }
@@ -59,6 +62,9 @@ impl<S: Store> Node<S> {
             self.counters.exchanges_equal += 1;
             return;
         };
+        if self.lingering_guest(now).is_some_and(|guest| guest != self.membership.account(peer)) {
+            self.end_reconciliation();
+        }
         if self.rests_for_want_of_room(now) || self.prefers_snapshot(now, peer, &target, root, out) {
             return;
         }
@@ -71,6 +77,12 @@ impl<S: Store> Node<S> {
             }
             None => self.counters.reconciliations_refused += u64::from(!self.reconciliation.is_occupied(now.instant)),
         }
+    }
+
+    /// The account of the guest with which this node reconciles, if it has had its [`TURN`].
+    fn lingering_guest(&self, now: Now) -> Option<NodeId> {
+        let peer = self.reconciliation.peer().filter(|peer| !self.membership.trusts(*peer))?;
+        (self.reconciliation.age(now.instant) >= TURN).then(|| self.membership.account(peer))
     }
 
     /// Whether to skip comparing records because the disk is at its reserve. Once every [`WITHOUT_ROOM`] the node
@@ -94,7 +106,7 @@ impl<S: Store> Node<S> {
     ) -> Result<RecordsAnswer, StoreFault> {
         self.merge_records(now, from, request.give, Via::Given, out)?;
         if request.last {
-            self.served.close(from);
+            self.served.close(self.membership.account(from));
         }
         records_of(&request.ask, &self.records)
     }
@@ -134,8 +146,9 @@ impl<S: Store> Node<S> {
 
     /// Makes the calls of the reconciliation under way that can be made now.
     pub(super) fn reconcile(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
-        // While the disk is behind, this node would drop most records, so it asks for them later.
-        let keeps_up = !self.records.store().is_behind();
+        // While the disk is behind, or a guest has cost much, this node would drop most records. It asks for them later.
+        let keeps_up =
+            !self.records.store().is_behind() && self.reconciliation.peer().is_none_or(|peer| self.debt(now, peer) < allowance::PAUSED);
         while keeps_up && self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_CALLS_AT_ONCE * MAX_RECORDS {
             let Some((target, request, step)) = self.reconciliation.next_call(&self.records, now.instant, &mut self.counters)? else {
                 break;

@@ -3,12 +3,14 @@
 use crate::ids::{ContentHash, NodeId};
 use crate::io::{ClientCall, FetchFault, Misbehaviour, Outbox, Output, Reply, TransferId};
 use crate::node::Node;
+use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::time::Now;
 use crate::wire::Receipts;
 
 impl<S: Store> Node<S> {
     pub(super) fn on_receipts(&mut self, from: NodeId, receipts: Receipts, out: &mut Outbox) {
+        let from = if is_planted(Bug::GuestCountedTwice) { from } else { self.membership.account(from) };
         for receipt in receipts.receipts {
             for (call, written) in self.copies.on_receipt(from, receipt) {
                 out.push(Output::Reply(call, Reply::Write(Ok(written))));
@@ -17,14 +19,14 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_search_answer(&mut self, call: ClientCall, holder: Option<NodeId>, out: &mut Outbox) {
-        let address = holder.and_then(|id| self.membership.target(id));
+        let holder = holder.and_then(|id| self.membership.member(id));
         let Some(search) = self.searches.get_mut(&call) else { return };
-        search.found.holders.extend(holder.zip(address).map(|(id, target)| (id, target.address)));
+        search.found.holders.extend(holder.cloned());
         search.open -= 1;
         if search.open == 0
             && let Some(mut search) = self.searches.remove(&call)
         {
-            search.found.holders.sort_unstable();
+            search.found.holders.sort_unstable_by_key(|holder| holder.id);
             out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
         }
     }

@@ -1,6 +1,5 @@
 //! Heartbeats on the local network, and members whose heartbeats have stopped.
 
-use crate::admission::Proof;
 use crate::horizon::Horizon;
 use crate::io::{Event, Outbox, Output};
 use crate::lan::Heartbeat;
@@ -21,19 +20,19 @@ impl<S: Store> Node<S> {
         };
         let claim = heartbeat.claim();
         let id = claim.id;
-        // A heartbeat shows no admission, so it does not make anybody a member of a closed network.
-        let known = self.membership.member(id).map(|member| member.proof.clone());
-        if self.network.is_some() && known.as_ref().is_none_or(Proof::expels) {
-            self.counters.heartbeats_ignored += 1;
-            return;
-        }
-        let claim = Member { proof: known.unwrap_or_default(), ..claim };
-        if id == self.id() {
-            // Either this is the node's own heartbeat, or another node has the same key. Anybody can send one, so it does
-            // not cost a node its place in a closed network.
-            if self.network.is_none() {
-                self.is_contradicted(now, &[claim]);
+        // A heartbeat is not signed. In a closed network it shows where to look for a member, and changes no claim.
+        if self.credentials.is_some() {
+            let held = self.membership.member(id).filter(|held| !held.is_expelled() && id != self.id());
+            if held.is_none_or(|held| (held.incarnation, &held.address) != (claim.incarnation, &claim.address)) {
+                self.counters.heartbeats_ignored += u64::from(id != self.id());
+                if held.is_some_and(|held| held.state != MemberState::Alive) {
+                    self.introduce(claim.address, None, out);
+                }
+                return;
             }
+        } else if id == self.id() {
+            // Either this is the node's own heartbeat, or another node has the same key.
+            self.is_contradicted(now, &[claim]);
             return;
         }
         if self.membership.member(id).is_none() && !lan.has_room() {

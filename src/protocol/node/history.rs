@@ -11,14 +11,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::history::disk::{Founding, HistoryChange};
-use crate::history::message::MessageId;
+use crate::history::message::{Channel, MessageId};
 use crate::history::replica::{Asked, Effect, Replica, World};
-use crate::history::talk::{Head, HistoryAnswer, HistoryCall};
+use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::ids::NodeId;
 use crate::io::{
     AdoptFault, ClientCall, Event, HistoryStatus, Outbox, Output, PeerCall, Persist, Refusal, Reply, Said, Say, SayFault, Standing, Token,
 };
 use crate::node::{After, Node, Purpose};
+use crate::planted::{Bug, is_planted};
 use crate::store::{Store, StoreFault};
 use crate::time::{Instant, Now};
 use crate::wire::{Answer, Request};
@@ -136,10 +137,12 @@ impl<S: Store> Node<S> {
                 self.telling.changes.extend(changes);
                 self.telling.persists += 1;
             }
-            Effect::Call(node, call, asked) => match self.membership.target(node).filter(|_| !self.leaving) {
-                Some(target) => self.call(target, Request::History(Box::new(call)), Purpose::History(node, asked), out),
-                None => self.unanswered.push((node, asked)),
-            },
+            Effect::Call(node, call, asked) => {
+                match self.membership.target(node).filter(|_| !self.leaving && self.is_of_use(node, &call.ask)) {
+                    Some(target) => self.call(target, Request::History(Box::new(call)), Purpose::History(node, asked), out),
+                    None => self.unanswered.push((node, asked)),
+                }
+            }
             Effect::Answer(call, answer) => {
                 let ended = self.renounced.as_ref().map(|_| Refusal::Stopped { cluster: self.cluster.clone() });
                 let answer = ended.map_or_else(|| Ok(self.envelope(Answer::History(Box::new(answer)))), Err);
@@ -181,6 +184,17 @@ impl<S: Store> Node<S> {
                 }
             }
         }
+    }
+
+    /// Whether that node only reads the history, as far as this one is concerned.
+    fn is_reader(&self, node: NodeId) -> bool {
+        !self.membership.speaks_for_history(node) && !is_planted(Bug::ReaderBelieved)
+    }
+
+    /// Whether to make a call. A reader is told news and asked nothing, and it gets no seat.
+    fn is_of_use(&self, node: NodeId, ask: &Ask) -> bool {
+        let is_vain = matches!(ask, Ask::Seat(_)) && !self.membership.me().may_vote();
+        self.membership.owner_of(node).is_some() && (matches!(ask, Ask::Tell(_)) || !self.is_reader(node) && !is_vain)
     }
 
     /// Gives up this node's seat if the others are better off without it, and answers that client when this is done.
@@ -226,6 +240,8 @@ impl<S: Store> Node<S> {
             return;
         }
         let Say { channel, media_type, body, wait } = say;
+        // Others take only ordered messages from a reader. These keep the causal order too.
+        let channel = if self.membership.me().may_vote() { channel } else { Channel::Ordered };
         let until = wait.filter(|_| !self.concluding).map(|wait| now.instant + wait);
         match self.with_history(now, out, |replica, world, out| replica.on_local(world, channel, media_type, body, out)) {
             Ok(id) => {
@@ -258,29 +274,38 @@ impl<S: Store> Node<S> {
         said: HistoryCall,
         out: &mut Outbox,
     ) -> Result<(), StoreFault> {
-        let conflict = self.history.contradicted_by_call(&said);
-        if self.is_contradicted_by_history(now, conflict) {
+        let said = if self.is_reader(from) {
+            let is_its = |node| self.membership.owner_of(node) == self.membership.owner_of(from);
+            self.history.call_of_reader(said.ask, is_its).map(|ask| HistoryCall { ask, ..said })
+        } else if self.is_contradicted_by_history(now, self.history.contradicted_by_call(&said)) {
             return Ok(());
-        }
+        } else {
+            Some(said)
+        };
         // A node without room on its disk takes part in nothing that writes, but still answers reads.
-        if !said.ask.only_reads() && !self.records.has_room_on_disk(0) {
+        let Some(said) = said.filter(|said| said.ask.only_reads() || self.records.has_room_on_disk(0)) else {
             out.push(Output::Answer(call, Ok(self.envelope(Answer::History(Box::new(HistoryAnswer::Busy))))));
             return Ok(());
-        }
+        };
         self.with_history(now, out, |replica, world, out| replica.on_call(world, from, call, said, out))
     }
 
     pub(super) fn on_history_answer(&mut self, now: Now, from: NodeId, asked: Asked, answer: HistoryAnswer, out: &mut Outbox) {
-        let conflict = self.history.contradicted_by_answer(&answer);
-        if !self.is_contradicted_by_history(now, conflict) {
-            let answer = Some(answer).filter(|_| self.records.has_room_on_disk(0));
-            self.with_history(now, out, |replica, world, out| replica.on_answer(world, from, asked, answer, out));
-        }
+        let answer = if self.is_reader(from) {
+            self.history.answer_of_reader(answer)
+        } else if self.is_contradicted_by_history(now, self.history.contradicted_by_answer(&answer)) {
+            return;
+        } else {
+            Some(answer)
+        };
+        let answer = answer.filter(|_| self.records.has_room_on_disk(0));
+        self.with_history(now, out, |replica, world, out| replica.on_answer(world, from, asked, answer, out));
     }
 
     /// An exchange compared the histories. `theirs` is the other node's, if it differs from this node's.
     pub(super) fn compare_histories(&mut self, now: Now, from: NodeId, theirs: Option<Head>, out: &mut Outbox) {
         match theirs {
+            _ if self.is_reader(from) => {}
             Some(head) => self.with_history(now, out, |replica, world, out| replica.on_differ(world, from, head, out)),
             None => self.history.on_equal(from),
         }
@@ -309,7 +334,9 @@ impl<S: Store> Node<S> {
 
     /// A bootstrap node names this node the founder.
     pub(super) fn on_named(&mut self, now: Instant) {
-        self.telling.founds.get_or_insert(now + COMPANY);
+        if self.membership.me().may_vote() {
+            self.telling.founds.get_or_insert(now + COMPANY);
+        }
     }
 
     /// Does what has become due for the history.

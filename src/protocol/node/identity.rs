@@ -97,7 +97,7 @@ mod tests {
     fn member(n: u8, incarnation: u64, port: u8) -> Member {
         let key = PublicKey([n; 32]);
         let address = format!("http://127.0.0.1:{port}");
-        Member { id: NodeId::from_public_key(&key.0), address, incarnation, state: MemberState::Alive, key, proof: Default::default() }
+        Member { id: NodeId::from_public_key(&key.0), address, incarnation, state: MemberState::Alive, key, proof: None }
     }
 
     /// Node 1 in its fourth life, which knows node 2.

@@ -1,10 +1,12 @@
 //! Meeting other nodes: signs of life, member lists, introductions.
 
+use crate::allowance;
 use crate::horizon::Horizon;
 use crate::ids::NodeId;
 use crate::io::{CallFault, ClientCall, Event, Outbox, Output, OwnCall, Persist, Reply, Target};
 use crate::member::{Member, MemberState, Suspicion};
-use crate::membership::Heard;
+use crate::membership::{Doubt, Heard, Merged};
+use crate::node::admitting::Informant;
 use crate::node::{After, Node, Purpose};
 use crate::spread::{FAN_OUT, MAX_PUSHED_ON};
 use crate::store::Store;
@@ -38,7 +40,7 @@ impl<S: Store> Node<S> {
 
     /// Merges claims that another node sent for comparison.
     pub(super) fn merge_members(&mut self, now: Now, from: NodeId, claims: Vec<Member>, out: &mut Outbox) {
-        let changed = self.take_members(now, claims, out);
+        let changed = self.take_members(now, Informant::Node(from), claims, out);
         if changed.len() <= MAX_PUSHED_ON {
             changed.into_iter().for_each(|id| self.spread.tell_member(id, Some(from)));
         }
@@ -46,25 +48,63 @@ impl<S: Store> Node<S> {
 
     /// Merges claims and suspicions that another node pushed, and pushes on those that are new here.
     pub(super) fn on_member_rumors(&mut self, now: Now, from: NodeId, members: Vec<Member>, suspicions: Vec<Suspicion>, out: &mut Outbox) {
-        for id in self.take_members(now, members, out) {
+        for id in self.take_members(now, Informant::Node(from), members, out) {
             self.spread.tell_member(id, Some(from));
         }
         // This node does not probe the suspects because of others' suspicions: if every node did, there would be a storm
         // of probes.
         for suspicion in suspicions {
+            // This node refutes every suspicion of its present life, because the suspecter needs that to trust it again.
+            let is_mine = (suspicion.id, suspicion.incarnation) == (self.id(), self.membership.me().incarnation);
+            if !is_mine && !self.is_witness(from, suspicion.id) {
+                continue;
+            }
             let doubt = self.membership.doubt(suspicion, now.instant);
+            if matches!(doubt, Doubt::Mine(Some(_))) {
+                self.charge(now, from, allowance::REFUTATION);
+            }
             self.tell_doubt(suspicion, doubt, Some(from), out);
         }
     }
 
-    /// Merges claims; returns the members whose claims changed.
-    fn take_members(&mut self, now: Now, claims: Vec<Member>, out: &mut Outbox) -> Vec<NodeId> {
-        let claims = self.proven(claims, out);
-        if self.is_contradicted(now, &claims) {
-            return vec![];
+    /// Whether this node believes `witness` when it says that the member `about` answers, or does not.
+    pub(super) fn is_witness(&self, witness: NodeId, about: NodeId) -> bool {
+        self.membership.owner_of(about).is_some_and(|owner| self.membership.speaks_for(witness, owner))
+    }
+
+    /// The node at an address has answered an introduction with its members. `asked`: an operator waits for that.
+    pub(super) fn on_introduction(&mut self, now: Now, address: &str, asked: bool, sender: NodeId, members: Vec<Member>, out: &mut Outbox) {
+        if self.credentials.is_none() {
+            self.merge_members(now, sender, members, out);
+            if self.membership.member(sender).is_some_and(|member| member.address == address) {
+                self.meet(now, sender, out);
+            }
+            return self.membership.on_complete();
         }
-        let lonely = self.membership.live_count() == 0;
-        let merged = self.membership.merge(claims, now.instant);
+        // The call expected no key, so the answer may name any sender. The exchange that follows does expect one.
+        let is_named = asked || self.contacts.introduced().iter().any(|named| named == address);
+        let is_new = !self.membership.others().any(|(member, _)| self.membership.trusts(member.id) && self.membership.has_met(member.id));
+        let changed = self.take_members(now, if is_named && is_new { Informant::Entrance } else { Informant::Unknown }, members, out);
+        if changed.contains(&sender) {
+            self.begin_exchange(now, sender, out);
+        }
+    }
+
+    /// Merges claims; returns the members whose claims changed.
+    fn take_members(&mut self, now: Now, from: Informant, claims: Vec<Member>, out: &mut Outbox) -> Vec<NodeId> {
+        let (lonely, mut merged) = (self.membership.live_count() == 0, Merged::default());
+        // One at a time, because each newcomer uses up some of its invitation.
+        for claim in claims {
+            let Some(claim) = self.credit(now, from, claim) else { continue };
+            if claim.id == self.id() && claim.is_expelled() {
+                self.on_expelled(claim, out);
+            } else if self.is_contradicted(now, std::slice::from_ref(&claim)) {
+                return vec![];
+            } else {
+                self.membership.merge_one(claim, now.instant, &mut merged);
+            }
+        }
+        self.expel_with_owners(now, &mut merged.changed, out);
         self.counters.suspicions_false += merged.cleared as u64;
         let changed = merged.changed.iter().map(|member| member.id).collect();
         for member in merged.changed.iter().filter(|member| member.state.is_live()) {
@@ -141,10 +181,8 @@ impl<S: Store> Node<S> {
                 }
                 self.contacts.on_join_ended(&address, true, now.instant, &mut self.rng);
                 // These claims are not pushed on, because the bootstrap node tells other newcomers the same.
-                let (horizon, me) = (Horizon::at(now.wall), self.id());
-                // A bootstrap node belongs to no closed network, so it cannot say there that another node has this one's key.
-                let counts = |member: &Member| member.validate(horizon).is_ok() && (self.network.is_none() || member.id != me);
-                self.take_members(now, members.into_iter().filter(counts).collect(), out);
+                let valid = members.into_iter().filter(|member| member.validate(Horizon::at(now.wall)).is_ok());
+                self.take_members(now, Informant::Unknown, valid.collect(), out);
             }
             Err(fault) => self.on_no_answer(now, Purpose::Join(address), fault, out),
         }

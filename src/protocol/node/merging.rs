@@ -6,6 +6,7 @@ use crate::ids::NodeId;
 use crate::io::{Event, Outbox, Output};
 use crate::item::RecordKey;
 use crate::node::{After, Node};
+use crate::owner::OwnerId;
 use crate::planted::{Bug, is_planted};
 use crate::record::{MAX_BYTES, MAX_VERSIONS, Record};
 use crate::records::Records;
@@ -73,11 +74,14 @@ impl<S: Store> Node<S> {
             if !has_room && before.winner().is_none() {
                 continue;
             }
-            if self.is_outwritten(now, &before, &versions) {
+            let versions = self.genuine(now, from, id, &before, versions, out);
+            if self.is_evidence(id, &before, &versions) && self.is_outwritten(now, &before, &versions) {
                 return Ok(vec![]);
             }
             let ground = if is_planted(Bug::StaleRumor) && via == Via::Rumor { &Record::default() } else { &before };
-            let Some(record) = merged(ground, versions) else { continue };
+            let Some(record) = merged(ground, versions, self.credentials.is_some() && id.owner() != Some(OwnerId::FOUNDER)) else {
+                continue;
+            };
             for version in record.versions() {
                 if !self.clock.observe(now.wall, version.stamp) {
                     self.counters.stamps_far_ahead += 1;
@@ -125,15 +129,20 @@ impl<S: Store> Node<S> {
 /// The record after others' versions are merged into it; `None` if nothing changes.
 ///
 /// Two records of acceptable size may merge into one that no node would accept. Then both nodes keep what they have
-/// until a new write covers it.
-fn merged(before: &Record, versions: Record) -> Option<Record> {
+/// until a new write covers it. But if guests can write the blob, a guest could use that to keep nodes apart. So there
+/// both nodes drop the same siblings, those that come last.
+fn merged(before: &Record, versions: Record, of_guests: bool) -> Option<Record> {
     if before.winner().is_none() {
         // A record that was read is an antichain already.
         return Some(versions).filter(|record| record.winner().is_some() && wire::record_size(record) <= MAX_BYTES);
     }
     let mut record = before.clone();
     let is_bearable = |record: &Record| record.versions().len() <= MAX_VERSIONS && wire::record_size(record) <= MAX_BYTES;
-    (record.merge(&versions) && is_bearable(&record)).then_some(record)
+    let changed = record.merge(&versions);
+    while of_guests && !is_bearable(&record) {
+        record.drop_last();
+    }
+    (changed && is_bearable(&record) && record != *before).then_some(record)
 }
 
 /// The records here between the least and the greatest key of a page, so that new ones need not be looked up one by

@@ -1,6 +1,7 @@
 //! Requests of peers, and peers' answers to this node's calls.
 
 use crate::admission::NotAdmitted;
+use crate::allowance;
 use crate::horizon::Horizon;
 use crate::ids::NodeId;
 use crate::io::{CallFault, Event, Misbehaviour, Outbox, Output, OwnCall, PeerCall, Refusal};
@@ -20,11 +21,11 @@ impl<S: Store> Node<S> {
         request: Envelope<Request>,
         out: &mut Outbox,
     ) -> Result<Option<Result<Envelope<Answer>, Refusal>>, StoreFault> {
-        if let Err(refusal) = self.admit(now, &request, out) {
-            return Ok(Some(Err(refusal)));
-        }
-        let (from, incarnation) = (request.sender, request.incarnation);
-        self.heard(now, from, incarnation, out);
+        let from = match self.admit(now, &request, out) {
+            Ok(from) => from,
+            Err(refusal) => return Ok(Some(Err(refusal))),
+        };
+        self.heard(now, from, request.incarnation, out);
         if let Err(refusal) = self.give_place(now, from, &request.body) {
             return Ok(Some(Err(refusal)));
         }
@@ -39,7 +40,7 @@ impl<S: Store> Node<S> {
                 return Ok(None);
             }
             Request::Exchange(digest) => Answer::Exchange(self.compare(now, from, digest)),
-            Request::Cells(cells) => match self.served.cells(from, &cells, now.instant) {
+            Request::Cells(cells) => match self.served.cells(self.membership.account(from), &cells, now.instant) {
                 Ok(cells) => Answer::Cells(cells),
                 Err(refusal) => return Ok(Some(Err(refusal))),
             },
@@ -79,12 +80,16 @@ impl<S: Store> Node<S> {
     }
 
     /// A peer that compares records with this node's, or takes them, needs a place. While this node takes a snapshot,
-    /// it gets all records from it and reconciles with no peer.
+    /// it gets all records from it and reconciles with no peer. A guest that has cost much gets nothing for a moment.
     fn give_place(&mut self, now: Now, peer: NodeId, request: &Request) -> Result<(), Refusal> {
+        if self.debt(now, peer) >= allowance::REFUSED {
+            return Err(BUSY);
+        }
+        self.charge(now, peer, allowance::of_request(request.kind()));
         match request {
             Request::Cells(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_) if self.snapshot.is_under_way() => Err(BUSY),
             Request::Partitions(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_) | Request::Snapshot(_) => {
-                self.served.enter((peer, self.membership.has_met(peer)), now.instant)
+                self.served.enter((self.membership.account(peer), self.membership.has_met(peer)), now.instant)
             }
             Request::Exchange(_)
             | Request::Cells(_)
@@ -97,13 +102,13 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Refuses a request that is not for this node, or that breaks a rule, before anything changes.
-    fn admit(&mut self, now: Now, request: &Envelope<Request>, out: &mut Outbox) -> Result<(), Refusal> {
+    /// Refuses a request that is not for this node, or that breaks a rule, before anything changes. Returns its sender.
+    fn admit(&mut self, now: Now, request: &Envelope<Request>, out: &mut Outbox) -> Result<NodeId, Refusal> {
         let (kind, refusal) = if request.version != VERSION {
             (Misbehaviour::Foreign, Refusal::UnknownVersion { ours: VERSION, theirs: request.version })
         } else if request.cluster != self.cluster {
             (Misbehaviour::Foreign, Refusal::OtherCluster { ours: self.cluster.clone(), theirs: request.cluster.clone() })
-        } else if request.sender == self.id() {
+        } else if request.sender == self.membership.me().key_id() {
             self.on_request_from_self(now, &request.body);
             return Err(Refusal::FromSelf);
         } else if let Err(fault) = request.validate(Horizon::at(now.wall)) {
@@ -182,7 +187,7 @@ impl<S: Store> Node<S> {
             self.misbehaved(envelope.sender, Misbehaviour::Malformed, fault.to_string(), out);
             return Err(CallFault::Malformed(fault.to_string()));
         }
-        if !self.trusts(now, &envelope) {
+        if !self.is_from_inside(&envelope) {
             return Err(CallFault::Refused("it does not belong to this closed network".into()));
         }
         Ok(envelope)
@@ -190,6 +195,12 @@ impl<S: Store> Node<S> {
 
     /// The node `found` is where `peer` should be, so `peer` is not reached.
     fn on_address_taken(&mut self, now: Now, peer: NodeId, found: NodeId, out: &mut Outbox) -> CallFault {
+        // In a closed network it may be the same node with a new key, which it shows when it is asked for its members.
+        let may_be_it = self.member_with(found).ok().is_none_or(|found| found == peer);
+        if let Some(target) = self.membership.target(peer).filter(|_| may_be_it) {
+            self.introduce(target.address, None, out);
+            return CallFault::Unreachable;
+        }
         let struck = self.membership.on_address_taken(peer, now.instant);
         self.keep_members(struck.into_iter().collect(), None, out);
         out.push(Output::Event(Event::AddressTaken(peer, found)));
@@ -202,7 +213,9 @@ impl<S: Store> Node<S> {
             (Purpose::Reconcile(peer, step), answer) => self.on_step(now, peer, &step, answer, out)?,
             (Purpose::Snapshot(peer, asked), answer) => self.on_snapshot(now, peer, asked, answer, out)?,
             (Purpose::Probe(_), Answer::Probe(_)) | (Purpose::Warning(_), Answer::Taken(_)) => {}
-            (Purpose::Ask(_, about), Answer::Probe(probed)) => self.on_probed(now, about, Some(probed.alive), out),
+            (Purpose::Ask(helper, about), Answer::Probe(probed)) => {
+                self.on_probed(now, about, Some(probed.alive && self.is_witness(helper, about)), out)
+            }
             (Purpose::Vouch(_, peer_call), Answer::Probe(_)) => self.vouch(peer_call, true, out),
             (Purpose::Members(_, full), Answer::Members(list)) => {
                 self.merge_members(now, envelope.sender, list.members, out);
@@ -218,11 +231,7 @@ impl<S: Store> Node<S> {
             }
             (Purpose::Farewell, Answer::Members(_)) => {}
             (Purpose::Introduction(address, call), Answer::Members(list)) => {
-                self.merge_members(now, envelope.sender, list.members, out);
-                if self.membership.member(envelope.sender).is_some_and(|member| member.address == address) {
-                    self.meet(now, envelope.sender, out);
-                }
-                self.membership.on_complete();
+                self.on_introduction(now, &address, call.is_some(), envelope.sender, list.members, out);
                 self.on_introduced(now, &address, call, Ok(envelope.sender), out);
             }
             (Purpose::History(peer, asked), Answer::History(answer)) => self.on_history_answer(now, peer, asked, *answer, out),
@@ -258,7 +267,7 @@ impl<S: Store> Node<S> {
             Purpose::Join(address) => self.contacts.on_join_ended(&address, false, now.instant, &mut self.rng),
             Purpose::Ask(_, about) | Purpose::Probe(about) => self.on_probed(now, about, None, out),
             Purpose::Vouch(_, peer_call) => self.vouch(peer_call, false, out),
-            Purpose::Exchange(peer) if self.network.is_some() && matches!(fault, CallFault::Refused(_)) => {
+            Purpose::Exchange(peer) if self.credentials.is_some() && matches!(fault, CallFault::Refused(_)) => {
                 // The member has forgotten this node, for example because its disk was put back.
                 if let Some(target) = self.membership.target(peer) {
                     self.show_admission(target, peer, out);

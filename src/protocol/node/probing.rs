@@ -120,12 +120,12 @@ impl<S: Store> Node<S> {
         if probe.id == self.id() {
             return Some(true);
         }
-        if self.vouches.len() >= MAX_VOUCHES || self.leaving {
-            return Some(false);
-        }
+        // In a closed network a node calls only addresses that members have signed.
+        let named = || Some(Target::new(Some(probe.id), probe.address.clone()));
+        let target = if self.credentials.is_some() { self.membership.target(probe.id) } else { named() };
+        let Some(target) = target.filter(|_| self.vouches.len() < MAX_VOUCHES && !self.leaving) else { return Some(false) };
         // The peer must learn in time that the probe failed.
         self.vouches.set(call, now.instant + PROBE_TIMEOUT);
-        let target = Target { id: Some(probe.id), address: probe.address.clone() };
         let id = probe.id;
         self.call(target, Request::Probe(probe), Purpose::Vouch(id, call), out);
         None

@@ -18,6 +18,10 @@ impl<S: Store> Node<S> {
     /// Whether a snapshot, and not a reconciliation, is the way to catch up with a peer whose root differs. If so, the
     /// snapshot begins, or the peer joins it.
     pub(super) fn prefers_snapshot(&mut self, now: Now, peer: NodeId, target: &Target, theirs: Root, out: &mut Outbox) -> bool {
+        // A guest could keep a newcomer waiting.
+        if !self.membership.trusts(peer) {
+            return self.snapshot.is_under_way();
+        }
         if self.snapshot.is_under_way() {
             self.snapshot.join(target.clone(), theirs.count);
             return true;

@@ -89,7 +89,7 @@ impl<S: Store> Node<S> {
         let payload_bytes = self.records.store().payload_bytes().unwrap_or_default();
         let exchanged = std::mem::take(&mut self.exchanged);
         let history = self.history.founding().map(|founding| founding.id);
-        let may_found = history.is_none() && self.contacts.bootstraps().first() == Some(&address);
+        let may_found = history.is_none() && member.may_vote() && self.contacts.bootstraps().first() == Some(&address);
         let (wanted, messages) = (self.transfers.count() as u64, self.history.delivered());
         let (records, program) = (root.count, None);
         let join = Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, history, may_found };
@@ -123,7 +123,7 @@ impl<S: Store> Node<S> {
         let Some(target) = self.membership.target(peer) else { return };
         self.on_probe_begun(now, peer);
         self.counters.exchanges += 1;
-        if self.network.is_some() && !self.membership.has_met(peer) {
+        if self.credentials.is_some() && !self.membership.has_met(peer) {
             return self.show_admission(target, peer, out);
         }
         let request = Request::Exchange(self.digest(now));

@@ -13,7 +13,7 @@ use gossip_cdn_protocol::{Input, Instant, Member, MemberState, Node, NodeId, Now
 fn member(n: u8) -> Member {
     let key = PublicKey([n; 32]);
     let id = NodeId::from_public_key(&key.0);
-    Member { id, address: format!("http://127.0.0.1:{n}"), incarnation: 1, state: MemberState::Alive, key, proof: Default::default() }
+    Member { id, address: format!("http://127.0.0.1:{n}"), incarnation: 1, state: MemberState::Alive, key, proof: None }
 }
 
 fn id(n: u8) -> NodeId {

@@ -22,7 +22,7 @@ fn member(n: u8) -> Member {
         incarnation: 1,
         state: MemberState::Alive,
         key,
-        proof: Default::default(),
+        proof: None,
     }
 }
 

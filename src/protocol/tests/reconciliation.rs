@@ -48,14 +48,7 @@ fn key(n: u8) -> PublicKey {
 
 fn member(n: u8) -> Member {
     let id = NodeId::from_public_key(&key(n).0);
-    Member {
-        id,
-        address: format!("http://127.0.0.1:770{n}"),
-        incarnation: 1,
-        state: MemberState::Alive,
-        key: key(n),
-        proof: Default::default(),
-    }
+    Member { id, address: format!("http://127.0.0.1:770{n}"), incarnation: 1, state: MemberState::Alive, key: key(n), proof: None }
 }
 
 impl Side {

@@ -40,7 +40,7 @@ impl Pair {
             cache_bytes: 1 << 20,
             reserve: Reserve::Bytes(0),
             fresh_key: KEY,
-            restored: false,
+            new_key: None,
             entry: None,
         };
         drop(Store::open(&data(0), known)?);

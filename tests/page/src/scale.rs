@@ -151,7 +151,7 @@ fn join(number: u8, round: u8) -> Value {
         incarnation: 1,
         state: MemberState::Alive,
         key: PublicKey([number; 32]),
-        proof: Default::default(),
+        proof: None,
     };
     let root = Root { sum: if number.is_multiple_of(60) { 1 } else { 2 }, count: 1000 };
     // A node makes about one exchange a second and reports them every five.

@@ -32,6 +32,13 @@ use crate::disk::{Disk, Dropped};
 use crate::meter::Samples;
 use memory::Memory;
 
+/// How the GUIDs begin whose versions a hostile guest makes up. The checker does not follow these blobs.
+pub(crate) const WILD: [u8; 4] = *b"wild";
+
+fn is_wild(blob: BlobId) -> bool {
+    blob.0.as_bytes().starts_with(&WILD)
+}
+
 /// A version that some node made.
 #[derive(Debug)]
 struct Made {
@@ -117,6 +124,9 @@ impl Checker {
     /// A node asks for a record to be persisted. `before` is the record that it had.
     pub(crate) fn on_change(&mut self, host: usize, own: uuid::Uuid, before: &Record, change: &RecordChange, writing: Option<&Writing>) {
         let (blob, record) = (change.key.blob, &change.record);
+        if is_wild(blob) {
+            return;
+        }
         for version in record.versions() {
             let held = before.versions().contains(version);
             // A version that was lost in a power cut may be made again, exactly alike, by a writer that had seen less.
@@ -209,7 +219,7 @@ impl Checker {
 
     /// A node sends records.
     pub(crate) fn on_sent(&mut self, host: usize, entries: &[RecordEntry]) {
-        for entry in entries {
+        for entry in entries.iter().filter(|entry| !is_wild(entry.id)) {
             for version in entry.versions.versions() {
                 let durable = self.made(entry.id, version.id()).is_some_and(|made| made.durable);
                 let known = self.is_known(entry.id, version);
@@ -294,7 +304,7 @@ impl Checker {
     ) -> Option<String> {
         let platter = disk.platter();
         let found: BTreeMap<BlobId, &Record> = platter.records().map(|(key, record)| (key.blob, record)).collect();
-        if let Some(blob) = found.keys().find(|blob| !expected.contains_key(blob)) {
+        if let Some(blob) = found.keys().find(|blob| !expected.contains_key(blob) && !is_wild(**blob)) {
             return Some(format!("n{host} has {blob}, which was never durably written"));
         }
         let (mut named, mut waiting) = (BTreeSet::new(), BTreeSet::new());

@@ -239,6 +239,15 @@ impl Plan {
         Self { on, weather, fsync, cpu: None }
     }
 
+    /// The same for a network with a hostile guest. It leaves out the faults after which only that guest might have a
+    /// copy, and those that are the work of a trusted node or an operator.
+    pub(crate) fn draw_for_owners(rng: &mut ChaCha8Rng) -> Self {
+        let left_out = [FaultKind::RestoredDisk, FaultKind::CopiedDisk, FaultKind::RottenByte, FaultKind::Liar, FaultKind::TwoFounders];
+        let mut plan = Self::draw(rng);
+        plan.on.retain(|kind| !left_out.contains(kind));
+        plan
+    }
+
     pub(crate) fn has(&self, kind: FaultKind) -> bool {
         self.on.contains(&kind)
     }

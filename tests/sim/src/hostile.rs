@@ -9,6 +9,8 @@
 mod arena;
 mod lies;
 
+pub(crate) use lies::Liar;
+
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

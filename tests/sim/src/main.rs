@@ -33,6 +33,9 @@ struct Arguments {
     /// How many writes are tried.
     #[arg(long, default_value_t = 150)]
     writes: u64,
+    /// Close the network, and give up to a third of its nodes to a hostile owner.
+    #[arg(long)]
+    owners: bool,
     /// A bug to plant, to see that it is caught.
     #[arg(long)]
     plant: Option<Plant>,
@@ -156,6 +159,9 @@ impl Arguments {
         if self.writes != writes {
             replay += &format!(" --writes {}", self.writes);
         }
+        if self.owners {
+            replay += " --owners";
+        }
         if let Some(plant) = self.plant {
             replay += &format!(" --plant {plant}");
         }
@@ -176,6 +182,7 @@ fn main() -> io::Result<ExitCode> {
         nodes: arguments.nodes,
         seconds: arguments.seconds,
         writes: arguments.writes,
+        owners: arguments.owners,
         plant: arguments.plant,
         trace: arguments.trace,
         weigh: arguments.report,

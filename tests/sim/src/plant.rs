@@ -19,6 +19,10 @@ pub const ENOUGH: u64 = 500;
 /// Number of seeds that look for a bug at once.
 const AT_ONCE: usize = 2;
 
+/// The bugs that show only where an owner is hostile.
+const AMONG_OWNERS: [Bug; 6] =
+    [Bug::ClaimUnchecked, Bug::SlanderBelieved, Bug::VersionUnchecked, Bug::OwnerUnchecked, Bug::ReaderBelieved, Bug::GuestCountedTwice];
+
 /// A bug put in on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plant {
@@ -106,7 +110,8 @@ impl Plant {
 
     /// The first seed that notices the bug, and the failure; `None` if [`ENOUGH`] seeds do not notice it.
     pub fn caught(self) -> Option<(u64, String)> {
-        let settings = Settings { plant: Some(self), ..Settings::default() };
+        let owners = self.of_core().is_some_and(|bug| AMONG_OWNERS.contains(&bug));
+        let settings = Settings { plant: Some(self), owners, ..Settings::default() };
         // An invalid seed has noticed nothing: too little happened in it.
         let noticed = |outcome: Outcome| Some((outcome.seed, outcome.failure.filter(|failure| !failure.starts_with("invalid"))?));
         (1..=ENOUGH).step_by(AT_ONCE).find_map(|first| swarm(first, AT_ONCE as u64, &settings, AT_ONCE).into_iter().find_map(noticed))

@@ -8,11 +8,13 @@
 
 mod events;
 mod folders;
+mod forging;
 mod host;
 mod looks;
 mod lying;
 mod messages;
 mod model;
+mod owners;
 mod perform;
 mod rot;
 mod swarm;
@@ -24,10 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use gossip_cdn_protocol::admission::{Invitation, NetworkSecret};
+use gossip_cdn_protocol::admission::Invitation;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::io::{ClientCall, Counters, MemberView, Reply};
-use gossip_cdn_protocol::{Command, Input, Member, Node, NodeId, PublicKey, WallTime, planted};
+use gossip_cdn_protocol::{Command, Input, Member, Node, NodeId, planted};
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
@@ -122,6 +124,8 @@ pub struct World {
     broadcasts: Option<Broadcasts>,
     /// The invitation to this network, if it is closed.
     invitation: Option<Invitation>,
+    /// The hostile guest, if there is one.
+    forger: Option<forging::Forger>,
     /// Hosts that were not invited.
     uninvited: BTreeSet<usize>,
     /// The hosts that found a message history at their first start. If there are none, no client sends messages.
@@ -188,6 +192,7 @@ impl World {
             quorums: Quorums::default(),
             broadcasts: None,
             invitation: None,
+            forger: None,
             uninvited: BTreeSet::new(),
             founders: BTreeSet::new(),
             seats: MAX_VOTERS,
@@ -243,16 +248,6 @@ impl World {
         self.hosts.iter().for_each(|host| host.disk.lay_over(&base));
     }
 
-    /// Closes the network: every host that starts from now on is invited, unless [`Self::leave_out`] says otherwise.
-    pub fn close(&mut self, secret: &NetworkSecret) {
-        self.invitation = Some(secret.invite([1; 32], WallTime(u64::MAX), u32::MAX, Vec::new()));
-    }
-
-    /// Gives a host no invitation. It belongs to an open network, and tries to meet the others.
-    pub fn leave_out(&mut self, host: usize) {
-        self.uninvited.insert(host);
-    }
-
     /// Adds a host without starting it, and returns its number.
     pub fn add(&mut self) -> usize {
         let number = self.hosts.len();
@@ -277,11 +272,6 @@ impl World {
     /// Stops the bootstrap node.
     pub fn stop_bootstrap(&mut self) {
         self.registry.down = true;
-    }
-
-    /// The key of a host's node.
-    pub fn key(&self, host: usize) -> PublicKey {
-        self.hosts[host].key
     }
 
     /// The identity of a host's node.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::admission::NetworkSecret;
+use gossip_cdn_protocol::admission::{OwnerKey, Scope};
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Reply, Standing, Written};
 use gossip_cdn_protocol::{Command, MemberState};
@@ -13,14 +13,15 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn secret() -> NetworkSecret {
-    NetworkSecret([5; 32])
+/// The command that expels a host with that key.
+fn expulsion(world: &World, key: &OwnerKey, host: usize) -> Command {
+    Command::Expel(world.id(host), key.expel(&world.members(host)[0].member, Scope::Node))
 }
 
 /// A closed network of `count` hosts that know each other.
 fn closed(count: usize) -> World {
     let mut world = World::calm(1, false);
-    world.close(&secret());
+    world.close();
     for _ in 0..count {
         let host = world.add();
         world.start(host);
@@ -45,10 +46,9 @@ fn write(world: &mut World, host: usize) -> Written {
 }
 
 fn expel(world: &mut World, by: usize, host: usize) {
-    let signature = secret().expel(world.key(host));
-    let call = world.ask(by, Command::Expel(world.id(host), signature)).expect("the host runs");
+    let call = world.ask(by, expulsion(world, &World::founder(), host)).expect("the host runs");
     world.run_for(seconds(2));
-    assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(member))) if member.proof.expels()));
+    assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(member))) if member.is_expelled()));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn nobody_hears_an_expelled_node_two_seconds_later_nor_after_a_cut_nor_after_a_r
     for host in [0, 2, 3, 4] {
         assert_eq!(live(&world, host), [0, 2, 3, 4]);
         let view = world.members(host).into_iter().find(|view| view.member.id == world.id(1)).expect("it is remembered");
-        assert!(view.member.state == MemberState::Forgotten && view.member.proof.expels());
+        assert!(view.member.state == MemberState::Forgotten && view.member.is_expelled());
         assert!(world.holds_winner(host, kept.blob) && world.record(host, lost.blob).winner().is_none());
     }
     assert!(world.record(1, kept.blob).winner().is_none());
@@ -98,14 +98,13 @@ fn nobody_hears_an_expelled_node_two_seconds_later_nor_after_a_cut_nor_after_a_r
 fn the_other_one_of_two_voters_goes_on_alone_when_one_is_expelled() {
     for expelled in [1, 0] {
         let mut world = World::calm(1, false);
-        world.close(&secret());
+        world.close();
         world.founds(0);
         (0..2).for_each(|_| _ = world.add());
         (0..2).for_each(|host| world.start(host));
         world.run_for(seconds(20));
-        let signature = secret().expel(world.key(expelled));
         let by = 1 - expelled;
-        let call = world.ask(by, Command::Expel(world.id(expelled), signature)).expect("the host runs");
+        let call = world.ask(by, expulsion(&world, &World::founder(), expelled)).expect("the host runs");
         world.run_for(seconds(12));
         assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(_)))));
         let call = world.say(by, Channel::Ordered, Some(seconds(10))).expect("the host runs");
@@ -117,8 +116,7 @@ fn the_other_one_of_two_voters_goes_on_alone_when_one_is_expelled() {
 #[test]
 fn only_the_key_of_the_network_expels() {
     let mut world = closed(2);
-    let signature = NetworkSecret([6; 32]).expel(world.key(1));
-    let call = world.ask(0, Command::Expel(world.id(1), signature)).expect("the host runs");
+    let call = world.ask(0, expulsion(&world, &OwnerKey::of_founder([6; 32]), 1)).expect("the host runs");
     world.run_for(seconds(2));
     assert!(matches!(world.reply(call), Some(Reply::Forget(Err(_)))));
     assert_eq!(live(&world, 0), [0, 1]);

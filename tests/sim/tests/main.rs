@@ -9,5 +9,6 @@ mod folders;
 mod history;
 mod hostile;
 mod meter;
+mod owners;
 mod scenarios;
 mod swarm;

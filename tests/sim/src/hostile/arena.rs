@@ -282,13 +282,6 @@ impl Host {
     }
 
     fn member(&self, number: usize) -> Member {
-        Member {
-            id: id(&self.key),
-            address: address(number),
-            incarnation: 1,
-            state: MemberState::Alive,
-            key: self.key,
-            proof: Default::default(),
-        }
+        Member { id: id(&self.key), address: address(number), incarnation: 1, state: MemberState::Alive, key: self.key, proof: None }
     }
 }

@@ -22,14 +22,14 @@ const NUMBERS: [u64; 14] =
 
 /// Changes messages, with the help of values from earlier ones.
 #[derive(Debug, Default)]
-pub(super) struct Liar {
+pub(crate) struct Liar {
     /// Values from earlier messages, by the name of their field.
     heard: BTreeMap<String, Vec<Value>>,
 }
 
 impl Liar {
     /// Changes a few things in a message.
-    pub(super) fn change(&mut self, message: &mut Value, rng: &mut ChaCha8Rng) {
+    pub(crate) fn change(&mut self, message: &mut Value, rng: &mut ChaCha8Rng) {
         for _ in 0..rng.random_range(1..4) {
             self.change_somewhere("", message, rng);
         }

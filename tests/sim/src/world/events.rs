@@ -54,6 +54,10 @@ pub(super) enum Event {
     Relief(usize),
     Doom(Life),
     BootstrapUp,
+    /// The hostile guest sends a forgery.
+    Forge,
+    /// The founder expels the hostile guest.
+    Expel,
     /// The disk of a host is put back to the state that was kept.
     PutBack(usize),
     /// A scrub reads everything on the disk of a host.
@@ -86,6 +90,8 @@ impl Event {
             | Self::Relief(_)
             | Self::Doom(_)
             | Self::BootstrapUp
+            | Self::Forge
+            | Self::Expel
             | Self::PutBack(_)
             | Self::Scrub(_)
             | Self::NewKey(_)
@@ -216,6 +222,8 @@ impl World {
             Event::Scrub(host) => self.scrub(host),
             Event::Write => self.write_by_dice(),
             Event::Say => self.say_by_dice(),
+            Event::Forge => self.forge(),
+            Event::Expel => self.expel_hostile_guest(),
             Event::Trouble => self.trouble(),
             Event::Mend(cut) => self.mend(cut),
             Event::Relief(host) => {

@@ -1,9 +1,11 @@
 //! Disks that are copied, or put back to an earlier state, and the keys that nodes take then.
 
 use gossip_cdn_protocol::identity::Conflict;
-use gossip_cdn_protocol::{Node, NodeId, PublicKey};
-use rand::{Rng, RngExt};
+use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::{Node, NodeId};
+use rand::RngExt;
 
+use super::host::new_key;
 use super::{Event, SECOND, World};
 use crate::disk::Platter;
 use crate::faults::FaultKind;
@@ -22,7 +24,7 @@ pub enum Again {
 #[derive(Debug)]
 pub(super) struct Kept {
     platter: Platter,
-    key: PublicKey,
+    key: SecretKey,
     /// If this state is put back, the stamps of the key prove nothing from this time on.
     horizon: u64,
 }
@@ -33,7 +35,7 @@ impl World {
         let host = &mut self.hosts[number];
         if host.life > 0 && host.kept.is_none() {
             self.chronicle.on_copy(&host.disk.history(), self.plan.has(FaultKind::TwoFounders));
-            host.kept = Some(Kept { platter: host.disk.image(), key: host.key, horizon: self.checker.horizon(host.id) });
+            host.kept = Some(Kept { platter: host.disk.image(), key: host.key.clone(), horizon: self.checker.horizon(host.id) });
         }
     }
 
@@ -71,7 +73,7 @@ impl World {
         let host = &mut self.hosts[number];
         let before = host.disk.put_back(platter);
         let other_key = host.key != key;
-        (host.key, host.id, host.told) = (key, NodeId::from_public_key(&key.0), 0);
+        (host.id, host.key, host.told) = (NodeId::from_public_key(&key.public().0), key, 0);
         let id = host.id;
         self.transcript.name(id, number);
         self.note(Some(number), format_args!("has its disk put back"));
@@ -100,7 +102,7 @@ impl World {
     /// Adds a host on a copy of another's disk without starting it, and returns its number.
     pub fn copy_disk(&mut self, number: usize, again: Again) -> usize {
         let copy = self.add();
-        let (of, key, id) = (&self.hosts[number], self.hosts[number].key, self.hosts[number].id);
+        let (of, key, id) = (&self.hosts[number], self.hosts[number].key.clone(), self.hosts[number].id);
         let (image, horizon) = (of.disk.image(), self.checker.horizon(id));
         self.chronicle.on_copy(image.history(), self.plan.has(FaultKind::TwoFounders));
         let host = &mut self.hosts[copy];
@@ -153,10 +155,9 @@ impl World {
 
     /// Puts another key on the disk of a host whose process does not run.
     fn change_key(&mut self, number: usize) {
-        let mut key = PublicKey([0; 32]);
-        self.rng.fill_bytes(&mut key.0);
+        let (key, is) = new_key(&mut self.rng);
         let host = &mut self.hosts[number];
-        let (was, is) = (host.id, NodeId::from_public_key(&key.0));
+        let was = host.id;
         host.disk.take_key();
         (host.key, host.id, host.told) = (key, is, 0);
         self.chronicle.on_key(was, is);

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use gossip_cdn_protocol::admission::Entry;
+use gossip_cdn_protocol::admission::{Credentials, Entry, Invitation};
 use gossip_cdn_protocol::io::{ClientCall, Counters, FetchFault, OwnCall, PeerCall, TransferId};
 use gossip_cdn_protocol::item::RecordKey;
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Kind, SnapshotRequest};
-use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, Node, NodeId, Now, PublicKey, Record, WallTime};
+use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, Node, NodeId, Now, Record, WallTime};
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng, RngExt};
 
 use super::folders::Kept;
+use super::owners::HOSTILE;
 use super::{CLUSTER, EPOCH, Event, Life, World};
 use crate::disk::{Disk, View};
 use crate::faults::FaultKind;
@@ -36,6 +39,10 @@ pub(super) struct Asked {
     /// Where the answer goes; `None` if the request is a duplicate.
     pub(super) back: Option<(Life, OwnCall)>,
     pub(super) kind: Kind,
+    /// It comes from the hostile guest.
+    pub(super) is_hostile: bool,
+    /// The host knew then that the guest is expelled.
+    pub(super) is_expelled: bool,
     /// The page of a snapshot that it asks for, if it does.
     pub(super) stretch: Option<SnapshotRequest>,
 }
@@ -45,8 +52,14 @@ pub(super) struct Host {
     pub(super) number: usize,
     pub(super) id: NodeId,
     pub(super) address: String,
-    /// The key on its disk.
-    pub(super) key: PublicKey,
+    /// Its first key.
+    pub(super) key: SecretKey,
+    /// How often it has replaced that.
+    pub(super) rotations: usize,
+    /// The id made from the key with which its process has started.
+    pub(super) key_id: NodeId,
+    /// Its invitation, if it belongs to a guest.
+    pub(super) invitation: Option<Invitation>,
     pub(super) disk: Disk,
     /// An earlier state of its disk, which may be put back.
     pub(super) kept: Option<Kept>,
@@ -102,13 +115,24 @@ pub(super) struct Host {
     hurries: u32,
 }
 
+/// A random key, and the id made from it.
+pub(super) fn new_key(rng: &mut ChaCha8Rng) -> (SecretKey, NodeId) {
+    let mut secret = [0; 32];
+    rng.fill_bytes(&mut secret);
+    let key = SecretKey::from(secret);
+    let id = NodeId::from_public_key(&key.public().0);
+    (key, id)
+}
+
 impl Host {
     pub(super) fn new(number: usize, plant: Option<Plant>, rng: &mut ChaCha8Rng) -> Self {
-        let mut key = PublicKey([0; 32]);
-        rng.fill_bytes(&mut key.0);
+        let (key, id) = new_key(rng);
         Self {
             number,
-            id: NodeId::from_public_key(&key.0),
+            id,
+            key_id: id,
+            rotations: 0,
+            invitation: None,
             address: format!("http://n{number}:7700"),
             key,
             disk: Disk::new(plant),
@@ -178,8 +202,25 @@ impl Host {
 
     /// Its claim about itself at its first start.
     pub(super) fn member(&self) -> Member {
-        let (id, address, key) = (self.id, self.address.clone(), self.key);
-        Member { id, address, incarnation: 1, state: MemberState::Alive, key, proof: Default::default() }
+        let (id, address, key) = (self.id, self.address.clone(), self.key.public());
+        Member { id, address, incarnation: 1, state: MemberState::Alive, key, proof: None }
+    }
+
+    pub(super) fn owner(&self) -> OwnerId {
+        self.invitation.as_ref().map_or(OwnerId::FOUNDER, Invitation::owner)
+    }
+
+    pub(super) fn is_hostile(&self) -> bool {
+        self.owner() == HOSTILE
+    }
+
+    /// What it has on its disk after it came with that invitation.
+    fn credentials(&self, invitation: Invitation) -> Credentials {
+        let first = Credentials { papers: Entry::Invited(invitation).papers(&self.key), key: self.key.clone() };
+        (0..self.rotations).fold(first, |old, _| {
+            let key = old.key.derive("the next key of a simulated host");
+            old.papers.rotated(&old.key, key.public()).map_or(old, |papers| Credentials { papers, key })
+        })
     }
 
     pub(super) fn this_life(&self) -> Life {
@@ -219,10 +260,10 @@ impl World {
         host.born = now;
         let (address, bootstraps) = (host.address.clone(), self.bootstraps.clone());
         let (found, voters) = (self.founders.contains(&number), self.seats);
-        let invitation = self.invitation.clone().filter(|_| !self.uninvited.contains(&number));
-        let papers = invitation.map(|invitation| Entry::Invited(invitation).papers(host.key));
+        let invitation = host.invitation.as_ref().or(self.invitation.as_ref()).cloned().filter(|_| !self.uninvited.contains(&number));
+        let papers = invitation.map(|invitation| host.credentials(invitation));
         let config = Config { cluster: CLUSTER.into(), address, bootstraps, heartbeats: false, found, voters, papers };
-        let identity = Identity { key: host.key, incarnation };
+        let identity = Identity { key: host.key.public(), incarnation };
         let (told, again, id, life) = (host.told, host.life > 1, host.id, host.life);
         let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());
         match Node::new(config, identity, members, contacts, host.disk.view(), seed, host.now(now)) {
@@ -230,6 +271,7 @@ impl World {
                 if let Some(counters) = follows {
                     core.follow(counters);
                 }
+                host.key_id = core.membership().me().key_id();
                 host.core = Some(core);
             }
             Err(fault) => self.checker.fail(format!("n{number} cannot start: {fault}")),

@@ -1,9 +1,8 @@
 //! A host that lies in its own name: about other members, about what it has, and about what it lacks.
 //!
 //! 1. It accuses all members, invents new ones, and gives records and pages of the history late, in part or not at all.
-//! 2. It tells no lie that only a signature could reveal, because versions, messages and claims have no signatures yet.
-//!    So it neither writes nor votes in the name of others, and gives no other node another address or life. (In
-//!    `hostile`, cores must survive such lies too, but may believe anything.)
+//! 2. It is a trusted node, so it tells no lie that only a signature could reveal. It neither writes nor votes in the
+//!    name of others, and gives no other node another address or life. (The guest of [`super::forging`] does all that.)
 //! 3. When it is honest again, the network must come to rest like any other: nothing acknowledged is lost, all records
 //!    and histories are alike, and all nodes believe each other alive.
 
@@ -28,9 +27,9 @@ impl World {
         self.tally.count(FaultKind::Liar) > 0
     }
 
-    /// Turns a request of a host into a lie, if the host lies.
-    pub(super) fn lie_in_request(&mut self, number: usize, request: &mut Request) {
-        if !self.hosts[number].slanders || self.rng.random() {
+    /// Turns a request of a host into a lie, if the host lies to all or `attacks` the receiver.
+    pub(super) fn lie_in_request(&mut self, number: usize, attacks: bool, request: &mut Request) {
+        if !(attacks || self.hosts[number].slanders) || self.rng.random() {
             return;
         }
         match request {
@@ -57,8 +56,8 @@ impl World {
     }
 
     /// The same for an answer.
-    pub(super) fn lie_in_answer(&mut self, number: usize, answer: &mut Answer) {
-        if !self.hosts[number].slanders || self.rng.random() {
+    pub(super) fn lie_in_answer(&mut self, number: usize, attacks: bool, answer: &mut Answer) {
+        if !(attacks || self.hosts[number].slanders) || self.rng.random() {
             return;
         }
         match answer {
@@ -102,7 +101,7 @@ impl World {
             let mut key = PublicKey([0; 32]);
             self.rng.fill_bytes(&mut key.0);
             let (id, address) = (NodeId::from_public_key(&key.0), format!("http://invented-{}:7700", self.rng.random_range(0..1000)));
-            members.push(Member { id, address, incarnation: 1, state: MemberState::Alive, key, proof: Default::default() });
+            members.push(Member { id, address, incarnation: 1, state: MemberState::Alive, key, proof: None });
         }
     }
 

@@ -75,7 +75,7 @@ impl World {
     }
 
     fn with_histories<T>(&self, look: impl FnOnce(&[(usize, NodeId, &MemoryHistory)]) -> T) -> T {
-        let running = self.hosts.iter().filter(|host| host.core.is_some());
+        let running = self.honest().filter(|host| host.core.is_some());
         let disks: Vec<_> = running.map(|host| (host.number, host.id, host.disk.history())).collect();
         look(&disks.iter().map(|(host, id, disk)| (*host, *id, &**disk)).collect::<Vec<_>>())
     }
@@ -92,7 +92,7 @@ impl World {
 
     /// A client sends a message to a random host, and may wait until it is delivered.
     pub(super) fn say_by_dice(&mut self) {
-        let live: Vec<usize> = self.hosts.iter().filter(|host| host.core.is_some()).map(|host| host.number).collect();
+        let live: Vec<usize> = self.honest().filter(|host| host.core.is_some()).map(|host| host.number).collect();
         if live.is_empty() {
             self.at(self.now + SECOND / 2, Event::Say);
             return;

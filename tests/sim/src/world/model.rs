@@ -13,6 +13,8 @@ pub struct Settings {
     pub seconds: u64,
     /// How many writes are tried.
     pub writes: u64,
+    /// Whether the network is closed and has several owners, one of them hostile.
+    pub owners: bool,
     /// A bug to plant.
     pub plant: Option<Plant>,
     /// Whether to record a transcript.
@@ -23,7 +25,7 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { nodes: None, seconds: 60, writes: 150, plant: None, trace: false, weigh: false }
+        Self { nodes: None, seconds: 60, writes: 150, owners: false, plant: None, trace: false, weigh: false }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::io::{CallFault, Change, Fetch, FetchFault, OwnCall, PeerCall, Refusal, Reply, Target, TransferId};
-use gossip_cdn_protocol::io::{Event as Noted, Misbehaviour};
+use gossip_cdn_protocol::io::{Event as Noted, Misbehaviour, Written};
 use gossip_cdn_protocol::item::RecordKey;
 use gossip_cdn_protocol::transfer::{MAX_RUNNING, MAX_RUNNING_PER_PEER};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, Request, SnapshotAnswer, SnapshotRequest};
@@ -24,6 +24,8 @@ use crate::{transcript, wire};
 
 /// In a world with up to this many hosts, the first exchange of each pair is recorded.
 const MEETINGS_KEPT: usize = 64;
+/// Microseconds after which a caller knows the key of the other end.
+const HANDSHAKE: u64 = 10_000;
 
 impl World {
     /// Gives a core an input and performs its outputs. Every input comes this way.
@@ -173,9 +175,11 @@ impl World {
             let record = |host: &super::Host| key.map(|key| host.disk.record(key)).unwrap_or_default();
             // The disks of others matter only if copies were requested.
             let others = if written.copies > 1 { self.hosts.as_slice() } else { &[] };
-            let others = others.iter().filter(|host| host.number != number);
+            let others = others.iter().filter(|host| host.number != number && !host.is_hostile());
             let disks: Vec<_> = others.map(|host| (host.number, &host.disk, record(host))).collect();
             let host = &self.hosts[number];
+            // The word of the hostile guest counts for one copy.
+            let written = &Written { copies: written.copies - usize::from(self.forger.is_some()), ..written.clone() };
             self.checker.on_acknowledged(number, written, (&host.disk, record(host)), disks);
             self.client.learn(written.blob);
         }
@@ -191,6 +195,7 @@ impl World {
         if !self.has_liars() {
             self.checker.on_claims(number, &persist.members);
         }
+        self.check_among_owners(number, &persist.members);
         for change in &persist.records {
             let host = &self.hosts[number];
             let before = host.shadow.get(&change.key).cloned().unwrap_or_else(|| host.disk.record(change.key));
@@ -313,21 +318,31 @@ impl World {
         if self.settings.plant == Some(Plant::SiblingsStayHome) {
             said.winners_only();
         }
-        self.lie_in_request(number, &mut request.body);
+        let (to, kind) = (self.addresses.get(&target.address).copied(), request.body.kind());
+        let attacks = to.is_some_and(|to| self.attacks(number, to));
+        self.lie_in_request(number, attacks, &mut request.body);
         let written = !self.is_sample() || wire::request_survives(&request);
         self.checker.require(written, || format!("n{number} sends a request that does not survive the wire: {request:?}"));
-        let to = self.addresses.get(&target.address).copied();
+        if attacks {
+            self.garble(&mut request, |json| kind.read_request(json).ok());
+        }
+        request.sender = self.hosts[number].key_id;
         if self.transcript.is_on() {
             let (whom, text) = (to.map_or_else(|| "nowhere".into(), |to| format!("n{to}")), self.transcript.request(&request.body));
             self.note(Some(number), format_args!("-> {whom}  {text}"));
         }
         let bytes = if self.weighs() { wire::weight(&request) } else { 0 };
-        let kind = request.body.kind();
         if self.counts(number) {
             self.report.of(kind).on_request(wire::PATH + kind.name().len() as u64, bytes);
         }
         let life = self.hosts[number].this_life();
         self.hosts[number].calls.insert(call, Some(kind));
+        // TLS ends a call to a member that has another key by now, before anything is sent.
+        let there = to.map(|to| &self.hosts[to]).filter(|host| host.core.is_some() && Some(host.id) == target.id);
+        if let Some(found) = there.map(|host| host.key_id).filter(|found| Some(*found) != target.key) {
+            self.at(self.now + HANDSHAKE, Event::Answered(life, call, Err(CallFault::AnotherNode(found)), 0));
+            return;
+        }
         let arrival = to.and_then(|to| {
             if target.id.is_some_and(|id| id != self.hosts[to].id || self.hosts[to].core.is_none() && self.hosts[to].moves) {
                 self.tally.acted(FaultKind::NewAddress);
@@ -369,19 +384,32 @@ impl World {
         if let (Some(broadcasts), Request::History(call)) = (&mut self.broadcasts, &request.body) {
             broadcasts.on_call(request.sender, self.hosts[to].id, call);
         }
+        if let (Some(((caller, _), _)), Request::Rumors(rumors)) = (back, &request.body)
+            && self.attacks(to, caller)
+            && !rumors.receipts.is_empty()
+        {
+            self.forge_receipts(caller, &rumors.receipts);
+        }
+        let is_hostile = self.is_hostile(request.sender);
+        let is_expelled = is_hostile && self.has_expelled(to);
         let host = &mut self.hosts[to];
         host.next_peer_call += 1;
         let call = PeerCall(host.next_peer_call);
         let stretch = if let Request::Snapshot(stretch) = &request.body { Some(*stretch) } else { None };
-        host.asked.insert(call, Asked { back, kind: request.body.kind(), stretch });
+        host.asked.insert(call, Asked { back, kind: request.body.kind(), stretch, is_hostile, is_expelled });
         self.input(to, Input::Request(call, request));
     }
 
     fn answer(&mut self, number: usize, call: PeerCall, answer: Result<Envelope<Answer>, Refusal>) {
-        let Some(Asked { back, kind, stretch }) = self.hosts[number].asked.remove(&call) else {
+        let Some(Asked { back, kind, stretch, is_hostile, is_expelled }) = self.hosts[number].asked.remove(&call) else {
             self.checker.fail(format!("n{number} answers a request twice, or one that nobody made"));
             return;
         };
+        self.checker.require(!is_expelled || answer.is_err(), || format!("n{number} answers a guest that it knows to be expelled"));
+        let attacks = back.is_some_and(|((caller, _), _)| self.attacks(number, caller));
+        if attacks && self.rng.random_ratio(1, 8) {
+            return;
+        }
         let mut result = match answer {
             Ok(answer) => Ok(answer),
             Err(Refusal::Busy { .. } | Refusal::Stopped { .. }) => {
@@ -395,6 +423,7 @@ impl World {
             }
             // In a closed network, news of a member may come after the member itself.
             Err(refusal @ Refusal::NotAdmitted(_)) => Err(CallFault::Refused(refusal.to_string())),
+            Err(refusal) if is_hostile => Err(CallFault::Refused(refusal.to_string())),
             Err(refusal) => {
                 self.checker.fail(format!("n{number} refuses a peer: {refusal}"));
                 return;
@@ -409,9 +438,12 @@ impl World {
             if self.settings.plant == Some(Plant::SiblingsStayHome) {
                 said.winners_only();
             }
-            self.lie_in_answer(number, &mut envelope.body);
+            self.lie_in_answer(number, attacks, &mut envelope.body);
             let written = !self.is_sample() || wire::answer_survives(envelope);
             self.checker.require(written, || format!("n{number} gives an answer that does not survive the wire: {envelope:?}"));
+            if attacks {
+                self.garble(envelope, |json| kind.read_answer(json).ok());
+            }
         }
         let bytes = result.as_ref().map_or(0, |envelope| if self.weighs() { wire::weight(envelope) } else { 0 });
         if back.is_none_or(|((caller, _), _)| self.counts(caller)) {
@@ -547,7 +579,7 @@ impl World {
         if self.hosts[from].core.is_none() {
             return;
         }
-        let lies = self.hosts[from].lies;
+        let lies = self.hosts[from].lies || self.attacks(from, to.0);
         let breaks = self.plan.has(FaultKind::BrokenTransfer) && !self.healing && self.rng.random_ratio(1, 8);
         let whole = if breaks { self.rng.random_range(0..fetch.wants.len()) } else { fetch.wants.len() };
         let short = breaks && self.rng.random_bool(0.5);

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_cdn_protocol::admission::NetworkSecret;
 use gossip_cdn_protocol::io::ClientCall;
 use gossip_cdn_protocol::{Command, ContentHash, Input, Node, StoreFault};
 use rand::{Rng, RngExt};
@@ -62,13 +61,16 @@ impl World {
             self.names_a_founder();
         }
         if self.rng.random_ratio(1, 4) {
-            self.close(&NetworkSecret([1; 32]));
+            self.close();
         }
         for _ in 0..count {
             let host = self.add();
             self.skew(host);
             let at = self.rng.random_range(0..2 * SECOND);
             self.at(at, Event::Start(host));
+        }
+        if self.settings.owners {
+            self.divide_by_dice(end);
         }
         for _ in 0..self.settings.writes {
             let at = self.rng.random_range(SECOND..end.max(2 * SECOND));
@@ -108,7 +110,7 @@ impl World {
     }
 
     pub(super) fn write_by_dice(&mut self) {
-        let live: Vec<usize> = self.hosts.iter().filter(|host| host.core.is_some()).map(|host| host.number).collect();
+        let live: Vec<usize> = self.honest().filter(|host| host.core.is_some()).map(|host| host.number).collect();
         if live.is_empty() {
             self.at(self.now + SECOND / 2, Event::Write);
             return;
@@ -261,6 +263,9 @@ impl World {
     fn crash_for_a_while(&mut self, host: usize, kept: usize) {
         if self.hosts[host].core.is_some() {
             self.kill(host, kept);
+            if self.settings.owners && !self.hosts[host].is_hostile() && self.rng.random_ratio(1, 4) {
+                self.rotate(host);
+            }
             let at = self.now + self.rng.random_range(SECOND / 10..15 * SECOND);
             self.at(at, Event::Start(host));
         }
@@ -286,7 +291,7 @@ impl World {
 
     /// Sends hundreds of writes to a host at once. A seed does this at most once.
     fn flood(&mut self, host: usize) {
-        if self.flood > 0 || self.hosts[host].core.is_none() {
+        if self.flood > 0 || self.hosts[host].is_hostile() || self.hosts[host].core.is_none() {
             return;
         }
         self.flood = self.rng.random_range(100..400);

@@ -1,0 +1,131 @@
+//! `invite`, `expel`, `key`: what the key of an owner does in a closed network.
+
+use std::str::FromStr;
+
+use awc::http::Method;
+use clap::{Args, Subcommand};
+use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::owner::{MAX_NAME, is_name};
+use serde_json::Value;
+
+use super::client::{Client, collect};
+use super::fault::{CommandFault, Tally};
+use super::screen::{Screen, text_of};
+use super::{Connection, Outcome};
+use crate::config::Span;
+
+/// Arguments of `invite`.
+#[derive(Debug, Args)]
+pub struct InviteArgs {
+    /// How many nodes may join with this invitation
+    #[arg(long, alias = "uses", value_name = "N", default_value_t = 1, conflicts_with = "owner")]
+    nodes: u32,
+    /// How long it can be used, such as 90m, 24h or 30d
+    #[arg(long = "for", value_name = "TIME", default_value = "24h")]
+    span: Span,
+    /// Invite another person as a guest. A guest reads all blobs, cannot change yours, and invites its own nodes
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    owner: Option<String>,
+    /// Let the guest's nodes vote on messages. One dishonest voter can fork or stop the message history
+    #[arg(long, requires = "owner")]
+    vote: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `expel`.
+#[derive(Debug, Args)]
+pub struct ExpelArgs {
+    /// Node ids or names of guests, as `members` lists them
+    #[arg(required = true, value_name = "ID|OWNER")]
+    expelled: Vec<Expelled>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `key`.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    #[command(subcommand)]
+    command: KeyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum KeyCommand {
+    /// Print the one line to keep: a node that starts with --join and this line has the key
+    Backup(Connection),
+}
+
+#[derive(Debug, Clone)]
+enum Expelled {
+    Node(NodeId),
+    Guest(String),
+}
+
+impl FromStr for Expelled {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse()
+            .map(Self::Node)
+            .or_else(|_| name(text).map(Self::Guest))
+            .map_err(|_| "this is neither a node id nor the name of a guest")
+    }
+}
+
+fn name(text: &str) -> Result<String, String> {
+    let rule = || format!("a name has up to {MAX_NAME} small letters, digits and hyphens, a letter first, and is not founder");
+    is_name(text).then(|| text.to_owned()).ok_or_else(rule)
+}
+
+pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
+    let InviteArgs { nodes, span, owner, vote, connection } = arguments;
+    let (whom, place) = match owner {
+        Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
+        None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
+    };
+    let answer = post(&connection.client(), &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
+    screen.note(&format!(
+        "Run this on {place} before {}, with --listen and --data. A node that has joined stays a member until you expel it. Anybody \
+         with the text can join: send it where nobody else reads it.",
+        text_of(&answer, "until")
+    ));
+    Ok(Tally::default())
+}
+
+pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
+    let client = arguments.connection.client();
+    for expelled in &arguments.expelled {
+        let (path, done) = match expelled {
+            Expelled::Node(id) => (
+                format!("/members/{id}/expel"),
+                format!(
+                    "{id} is expelled, and the invitation with which it came has ended. It keeps what its machine has: copies of blobs, \
+                     and perhaps the --write-token or its owner's key."
+                ),
+            ),
+            Expelled::Guest(name) => (
+                format!("/owners/{name}/expel"),
+                format!("All nodes of {name} are expelled. They keep their copies. The blobs of {name} stay until you delete them."),
+            ),
+        };
+        client.success(client.write(Method::POST, &path).send()).await?;
+        screen.note(&done);
+    }
+    Ok(Tally::default())
+}
+
+pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
+    let KeyCommand::Backup(connection) = arguments.command;
+    screen.line(&text_of(&post(&connection.client(), "/key/backup").await?, "key"))?;
+    screen.note(
+        "Keep this line secret, away from this machine. It never ends. A node that starts with `--join FILE` and this line in the file \
+         can invite and expel as you do.",
+    );
+    Ok(Tally::default())
+}
+
+async fn post(client: &Client, path: &str) -> Result<Value, CommandFault> {
+    client.parse(&collect(client.success(client.write(Method::POST, path).send()).await?).await?)
+}

@@ -1,0 +1,46 @@
+//! How much of its time a node spends on a guest: a leaky bucket for each of them.
+//!
+//! Each piece of work has a price of some four times what it takes a core. A guest's debt shrinks with the clock, so in
+//! the long run the guest gets about a quarter of the core's time, however many nodes it has.
+//!
+//! 1. With a debt of [`PAUSED`], this node asks the guest for no more records.
+//! 2. With a debt of [`REFUSED`], it answers the guest's requests as busy.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::owner::OwnerId;
+use crate::time::Instant;
+use crate::wire::Kind;
+
+/// The price of checking a signature.
+pub(crate) const SIGNATURE: Duration = Duration::from_micros(250);
+/// The price of a new claim: its signatures, and a write to the disk.
+pub(crate) const CLAIM: Duration = Duration::from_millis(5);
+/// The price of making this node refute its death, which every member then has to learn.
+pub(crate) const REFUTATION: Duration = Duration::from_secs(1);
+/// See the module.
+pub(crate) const PAUSED: Duration = Duration::from_secs(1);
+/// See the module.
+pub(crate) const REFUSED: Duration = Duration::from_secs(2);
+
+/// The price of answering a request.
+pub(crate) fn of_request(kind: Kind) -> Duration {
+    let scans = [Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&kind);
+    if scans { Duration::from_millis(20) } else { Duration::from_micros(200) }
+}
+
+/// When each guest will have no debt any more. Only the founder can add to the guests.
+#[derive(Debug, Default)]
+pub(crate) struct Allowances(BTreeMap<OwnerId, Instant>);
+
+impl Allowances {
+    pub(crate) fn charge(&mut self, guest: OwnerId, price: Duration, now: Instant) {
+        let paid = self.0.entry(guest).or_default();
+        *paid = now.max(*paid) + price;
+    }
+
+    pub(crate) fn debt(&self, guest: OwnerId, now: Instant) -> Duration {
+        self.0.get(&guest).map_or(Duration::ZERO, |paid| paid.since(now))
+    }
+}

@@ -1,0 +1,62 @@
+//! What a replica takes from readers: the nodes of guests that may not vote. They may lie about everything.
+//!
+//! 1. A reader may ask for any part of the history. Nothing that it says of the history is believed.
+//! 2. A reader sends only ordered messages. It could give two nodes different causal messages under one name, but a slot
+//!    holds one of them everywhere.
+//! 3. Its messages wait here only if they can be ordered next, and at most [`MAX_WAITING`] of one guest.
+
+use super::Replica;
+use crate::history::causal::Tell;
+use crate::history::message::Message;
+use crate::history::talk::{Ask, HistoryAnswer, Known, Letter};
+use crate::horizon::MODEST;
+use crate::ids::NodeId;
+
+/// Most messages of one guest that wait here. Its nodes hand further ones over again a second later.
+const MAX_WAITING: usize = 64;
+
+impl Replica {
+    /// The harmless part of a reader's call; `None` if it has none. `is_its` says whether a node has the reader's owner.
+    pub(crate) fn call_of_reader(&self, ask: Ask, is_its: impl Fn(NodeId) -> bool) -> Option<Ask> {
+        match ask {
+            Ask::UpdateMe(_) => Some(ask),
+            Ask::Versions(known) => Some(Ask::Versions(self.no_farther(known))),
+            Ask::Tell(letter) => Some(Ask::Tell(Letter { tell: self.only_lacks(letter.tell), ..Letter::default() })),
+            Ask::HandOver(messages) => Some(Ask::HandOver(self.orderable(messages, is_its))),
+            Ask::Step(_) | Ask::Seat(_) | Ask::Settle(_) => None,
+        }
+    }
+
+    /// The harmless part of a reader's answer.
+    pub(crate) fn answer_of_reader(&self, answer: HistoryAnswer) -> Option<HistoryAnswer> {
+        let HistoryAnswer::Told(tell) = answer else { return None };
+        Some(HistoryAnswer::Told(self.only_lacks(tell)))
+    }
+
+    fn only_lacks(&self, tell: Tell) -> Tell {
+        Tell { epoch: self.epoch().number, lacks: tell.lacks, ..Tell::default() }
+    }
+
+    /// How far a reader is, without what would make this node ask it for more.
+    fn no_farther(&self, known: Known) -> Known {
+        let ours = self.causal.delivered();
+        let origins = known.origins.iter().filter_map(|(origin, last)| Some((*origin, *last.min(ours.get(origin)?)))).collect();
+        Known { slot: known.slot.min(self.decided()), origins, ..known }
+    }
+
+    fn orderable(&self, messages: Vec<Message>, is_its: impl Fn(NodeId) -> bool) -> Vec<Message> {
+        let waiting: Vec<&Message> = self.ordered.waiting().filter(|message| is_its(message.id.origin)).collect();
+        let (mut taken, mut room) = (Vec::new(), MAX_WAITING.saturating_sub(waiting.len()));
+        for message in messages {
+            let (origin, is_new) = (message.id.origin, self.ordered.known(message.id).is_none());
+            let before = waiting.iter().copied().chain(&taken).filter(|other| other.id.origin == origin && other.id < message.id);
+            let last = before.map(|other| other.id.sequence).max().unwrap_or(self.ordered.last_ordered(origin));
+            let is_next = message.follows(last) && message.id.sequence <= MODEST && self.causal.has(&message.frontier);
+            if is_its(origin) && is_next && (room > 0 || !is_new) {
+                room -= usize::from(is_new);
+                taken.push(message);
+            }
+        }
+        taken
+    }
+}

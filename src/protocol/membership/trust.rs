@@ -1,0 +1,68 @@
+//! Whose word counts for what.
+//!
+//! | a node of | is believed about |
+//! |---|---|
+//! | this node's own owner, or the founder | everything: it is **trusted** |
+//! | a guest that may vote | the message history, and the state of that guest's nodes |
+//! | another guest | the state of that guest's nodes |
+//!
+//! Everything else needs a signature. In an open network every node is trusted.
+
+use uuid::Uuid;
+
+use super::Membership;
+use crate::admission::Proof;
+use crate::ids::NodeId;
+use crate::member::Member;
+use crate::owner::OwnerId;
+
+impl Membership {
+    /// The owner of a member; `None` for an expelled node, and for a stranger to a closed network.
+    pub fn owner_of(&self, id: NodeId) -> Option<OwnerId> {
+        if self.me.proof.is_none() {
+            return Some(OwnerId::FOUNDER);
+        }
+        self.member(id).filter(|member| !member.is_expelled()).map(Member::owner)
+    }
+
+    /// Whether that node is a member that has the same owner as this one.
+    pub fn is_own(&self, id: NodeId) -> bool {
+        self.owner_of(id) == Some(self.me.owner())
+    }
+
+    /// Whether this node takes from that one what it cannot check.
+    pub fn trusts(&self, id: NodeId) -> bool {
+        self.speaks_for(id, OwnerId::FOUNDER)
+    }
+
+    /// Whether this node believes what that one says of the nodes of `owner`.
+    pub(crate) fn speaks_for(&self, id: NodeId, owner: OwnerId) -> bool {
+        self.owner_of(id).is_some_and(|of| [OwnerId::FOUNDER, self.me.owner(), owner].contains(&of))
+    }
+
+    /// Whether this node believes what that one says of the message history.
+    pub(crate) fn speaks_for_history(&self, id: NodeId) -> bool {
+        self.trusts(id) || self.member(id).is_some_and(|member| member.may_vote() && !member.is_expelled())
+    }
+
+    /// The name under which a node takes places and gives receipts. A trusted node has its own. All nodes of another
+    /// owner share one, which is no node's id, so that more nodes buy a guest nothing.
+    pub(crate) fn account(&self, id: NodeId) -> NodeId {
+        if self.trusts(id) { id } else { self.member(id).map_or(id, |member| NodeId(Uuid::from_u128(member.owner().0.into()))) }
+    }
+
+    /// The member that calls with that key, or once did. A key is named by the id made from it.
+    pub fn caller(&self, key: NodeId) -> Option<&Member> {
+        self.member(self.rotated.get(&key).copied().unwrap_or(key))
+    }
+
+    /// All members of an owner, the expelled and this node included. This passes over all members.
+    pub(crate) fn nodes_of(&self, owner: OwnerId) -> impl Iterator<Item = &Member> {
+        self.others().map(|(member, _)| member).chain([&self.me]).filter(move |member| member.owner() == owner)
+    }
+
+    /// The proofs of [`Self::nodes_of`].
+    pub(crate) fn proofs_of(&self, owner: OwnerId) -> Vec<&Proof> {
+        self.nodes_of(owner).filter_map(|member| member.proof.as_deref()).collect()
+    }
+}

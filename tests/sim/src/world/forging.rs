@@ -1,0 +1,239 @@
+//! What the hostile guest does to honest hosts.
+//!
+//! 1. Its hosts tell the lies of [`super::lying`], change their messages at random as in [`crate::hostile`], send wrong
+//!    bytes, and leave requests unanswered.
+//! 2. It has one more node, the **puppet**, which runs no core and sends whatever the guest's keys can sign: claims,
+//!    suspicions, versions, receipts and parts of the history. It knows the state of its victim.
+//! 3. It also makes versions that do count, of **wild** blobs: its own and common ones. It gives each victim other ones
+//!    under the same names. The checker does not follow them, but honest hosts must end with the same.
+
+use gossip_cdn_protocol::admission::{Credentials, Entry, OwnerKey, Scope};
+use gossip_cdn_protocol::history::causal::Tell;
+use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
+use gossip_cdn_protocol::history::ordered::{self, Ballot, Batch, Step};
+use gossip_cdn_protocol::history::talk::{Ask, HistoryCall, Known, Letter};
+use gossip_cdn_protocol::member::Suspicion;
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::wire::{Envelope, MembersRequest, Receipt, Receipts, RecordEntry, Request, Rumors, VERSION};
+use gossip_cdn_protocol::{BlobId, Content, Member, MemberState, NodeId, Record, Stamp, VectorClock, Version, WallTime, io};
+use rand::RngExt;
+use rand::rngs::ChaCha8Rng;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::owners::HOSTILE;
+use super::{CLUSTER, Event, SECOND, World};
+use crate::checker::WILD;
+use crate::client::Wish;
+use crate::faults::FaultKind;
+use crate::hostile::Liar;
+
+/// The address to which the guest tries to move others, and at which the puppet does not answer.
+pub(super) const FORGED_ADDRESS: &str = "http://forged:7700";
+/// Milliseconds.
+const YEAR: u64 = 365 * 86_400_000;
+
+/// The keys of the hostile guest.
+#[derive(Debug)]
+pub(super) struct Forger {
+    pub(super) puppet: Member,
+    credentials: Credentials,
+    key: OwnerKey,
+    liar: Liar,
+}
+
+/// A new node that has that owner's key.
+fn node_of(owner: &OwnerKey, rng: &mut ChaCha8Rng) -> (Member, Credentials) {
+    let secret = SecretKey::from(rng.random::<[u8; 32]>());
+    let (key, address) = (secret.public(), FORGED_ADDRESS.to_owned());
+    let credentials = Credentials { papers: Entry::Found(owner.clone()).papers(&secret), key: secret };
+    let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
+    (credentials.sign_claim(claim), credentials)
+}
+
+impl Forger {
+    pub(super) fn new(key: OwnerKey, rng: &mut ChaCha8Rng) -> Self {
+        let (puppet, credentials) = node_of(&key, rng);
+        Self { puppet, credentials, key, liar: Liar::default() }
+    }
+
+    /// A false claim about an honest member, or one about a node or a right that does not exist.
+    fn claim(&self, real: Member, rng: &mut ChaCha8Rng) -> Member {
+        let later = real.incarnation + rng.random_range(1..1000);
+        match rng.random_range(0..9) {
+            0 => Member { address: FORGED_ADDRESS.to_owned(), ..real },
+            1 => Member { incarnation: later, ..real },
+            2 => Member { state: MemberState::Dead, ..real },
+            3 => Member { state: MemberState::Forgotten, ..real },
+            4 => self.credentials.sign_claim(Member { incarnation: later, ..real }),
+            5 => real.expelled(self.key.expel(&real, if rng.random() { Scope::Node } else { Scope::Owner })),
+            6 => node_of(&OwnerKey::of_founder(rng.random()), rng).0,
+            7 => Member { proof: real.proof, ..node_of(&self.key, rng).0 },
+            _ => {
+                let mut promoted = self.credentials.clone();
+                promoted.papers.admission.charter.iter_mut().for_each(|charter| charter.guest.votes = true);
+                promoted.sign_claim(Member { incarnation: later, ..self.puppet.clone() })
+            }
+        }
+    }
+
+    /// A version in the name of `origin` that covers `clock`, signed by the puppet. Its bytes do not exist.
+    fn version(&self, blob: BlobId, origin: NodeId, stamp: Stamp, mut clock: VectorClock, rng: &mut ChaCha8Rng) -> Version {
+        let stamp = stamp.max(Stamp(clock.greatest().0 + 1));
+        clock.include(origin, stamp);
+        let content = match Wish::put(None, rng.random::<u64>() | 1 << 63, 1 << rng.random_range(0..20)).write.change {
+            io::Change::Put(payload) if rng.random_ratio(1, 4) => Content::Payload(payload),
+            io::Change::Put(_) | io::Change::Delete | io::Change::Restore(_) => Content::Tombstone,
+        };
+        let mut version = Version { stamp, origin, content, clock, more: Default::default() };
+        self.credentials.sign_version(blob, &mut version);
+        version
+    }
+}
+
+impl World {
+    /// Whether the first host attacks the second one.
+    pub(super) fn attacks(&self, from: usize, to: usize) -> bool {
+        self.hosts[from].is_hostile() && !self.hosts[to].is_hostile()
+    }
+
+    /// Now and then changes a message at random, so that `read` can still read it.
+    pub(super) fn garble<T: Serialize>(&mut self, message: &mut Envelope<T>, read: impl Fn(&[u8]) -> Option<Envelope<T>>) {
+        let Some(forger) = self.forger.as_mut().filter(|_| self.rng.random_ratio(1, 4)) else { return };
+        let Ok(mut json) = serde_json::to_value(&*message) else { return };
+        forger.liar.change(&mut json["b"], &mut self.rng);
+        if let Some(garbled) = read(json.to_string().as_bytes()) {
+            *message = garbled;
+            self.acted(FaultKind::Liar);
+        }
+    }
+
+    /// The puppet sends a forgery to an honest host, and schedules the next.
+    pub(super) fn forge(&mut self) {
+        let next = self.now + self.rng.random_range(0..SECOND / 2);
+        self.at(next, Event::Forge);
+        let running: Vec<usize> = self.honest().filter(|host| host.core.is_some()).map(|host| host.number).collect();
+        let Some(&victim) = running.choose(&mut self.rng) else { return };
+        let request = match self.rng.random_range(0..8) {
+            0 | 1 => self.forge_claim(victim),
+            2 | 3 => self.forge_version(victim),
+            4 if !self.healing => self.forge_wild(victim, 1),
+            _ => self.forge_history(victim),
+        };
+        request.into_iter().for_each(|request| self.send_as_puppet(victim, request));
+    }
+
+    /// The puppet gives a host so many concurrent versions of one wild blob.
+    pub fn fork_at(&mut self, victim: usize, count: usize) {
+        self.forge_wild(victim, count).into_iter().for_each(|request| self.send_as_puppet(victim, request));
+    }
+
+    /// The puppet sends a request, after its claim if the host does not know it.
+    pub fn send_as_puppet(&mut self, victim: usize, request: Request) {
+        let Some(puppet) = self.forger.as_ref().map(|forger| forger.puppet.clone()) else { return };
+        if self.hosts[victim].core.as_ref().is_some_and(|core| !core.admits(puppet.id)) {
+            self.send_as(puppet.id, victim, Request::Members(MembersRequest { members: vec![puppet.clone()], full: false }));
+        }
+        self.send_as(puppet.id, victim, request);
+    }
+
+    /// All nodes of the guest say at once that they have what a host has asked one of them to keep.
+    pub(super) fn forge_receipts(&mut self, victim: usize, receipts: &[Receipt]) {
+        let request = Request::Receipts(Receipts { receipts: receipts.to_vec() });
+        let keys: Vec<NodeId> = self.hosts.iter().filter(|host| host.is_hostile()).map(|host| host.key_id).collect();
+        keys.into_iter().for_each(|key| self.send_as(key, victim, request.clone()));
+        self.send_as_puppet(victim, request);
+    }
+
+    fn send_as(&mut self, sender: NodeId, to: usize, body: Request) {
+        self.acted(FaultKind::Liar);
+        let request = Envelope { version: VERSION, cluster: CLUSTER.into(), sender, incarnation: 1, body };
+        self.at(self.now, Event::Request { to, back: None, request, bytes: 0 });
+    }
+
+    fn honest_member(&mut self, victim: usize) -> Option<Member> {
+        self.members(victim).into_iter().map(|view| view.member).filter(|member| member.owner() != HOSTILE).choose(&mut self.rng)
+    }
+
+    /// A false claim, or suspicions in the names of all hosts.
+    fn forge_claim(&mut self, victim: usize) -> Option<Request> {
+        let real = self.honest_member(victim)?;
+        Some(Request::Rumors(if self.rng.random_ratio(1, 4) {
+            let (id, incarnation) = (real.id, real.incarnation + self.rng.random_range(0..2) * 1000);
+            Rumors { suspicions: self.hosts.iter().map(|by| Suspicion { id, incarnation, by: by.id }).collect(), ..Rumors::default() }
+        } else {
+            Rumors { members: vec![self.forger.as_ref()?.claim(real, &mut self.rng)], ..Rumors::default() }
+        }))
+    }
+
+    /// A version of an honest owner's blob, or of a GUID that the founder may use later.
+    fn forge_version(&mut self, victim: usize) -> Option<Request> {
+        let unused = BlobId::random(OwnerId::FOUNDER, self.rng.random());
+        let blob = self.client.choose(&mut self.rng).unwrap_or(unused);
+        let (held, honest, stamp) = (self.pending(victim, blob), self.honest_member(victim)?.id, self.any_stamp(victim));
+        let forger = self.forger.as_ref()?;
+        let (id, version) = match (self.rng.random_range(0..4), held.winner().cloned()) {
+            (0, Some(real)) => (unused, real),
+            (1, Some(real)) => (blob, Version { more: real.more, ..forger.version(blob, real.origin, stamp, real.clock, &mut self.rng) }),
+            (2, _) => (blob, forger.version(blob, honest, stamp, held.join(), &mut self.rng)),
+            _ => (blob, forger.version(blob, forger.puppet.id, stamp, held.join(), &mut self.rng)),
+        };
+        Some(rumor(id, vec![version]))
+    }
+
+    /// Versions of a wild blob. Their clocks name writes that neither the victim nor any other node has made.
+    fn forge_wild(&mut self, victim: usize, count: usize) -> Option<Request> {
+        let (mut bytes, is_single) = ([0; 16], count == 1);
+        bytes[..4].copy_from_slice(&WILD);
+        let blob = if is_single && self.rng.random() { BlobId(Uuid::from_bytes(bytes)) } else { BlobId::random(HOSTILE, bytes) };
+        let stamp = if is_single { self.any_stamp(victim) } else { Stamp(2) };
+        let forger = self.forger.as_ref()?;
+        let fork = |_| {
+            let seen = if is_single { self.hosts[victim].id } else { NodeId(Uuid::from_u128(self.rng.random())) };
+            forger.version(blob, forger.puppet.id, stamp, VectorClock::from_iter([(seen, Stamp(1))]), &mut self.rng)
+        };
+        Some(rumor(blob, (0..count).map(fork).collect()))
+    }
+
+    /// A stamp from 0 to the year 9999. One of them is the last that the victim's clock allows.
+    fn any_stamp(&mut self, victim: usize) -> Stamp {
+        let ahead = |millis| Stamp::at(WallTime(self.hosts[victim].now(self.now).wall.0 + millis));
+        [Stamp(0), Stamp(0), ahead(0), ahead(500_000), ahead(20 * YEAR), ahead(100 * YEAR), Stamp(Stamp::END.0 - 1)]
+            [self.rng.random_range(0..7_usize)]
+    }
+
+    /// Slots, epochs, ballots and messages of others; or a message of its own, under a name that it uses elsewhere too.
+    fn forge_history(&mut self, victim: usize) -> Option<Request> {
+        let (honest, puppet) = (self.honest_member(victim)?.id, self.forger.as_ref()?.puppet.id);
+        let history = self.hosts[victim].core.as_ref()?.history();
+        let message = |origin, channel, body| {
+            let id = (1..).map(|sequence| MessageId { origin, channel, sequence }).find(|id| !history.is_delivered(*id))?;
+            Some(Message { id, frontier: Frontier::default(), media_type: "a".into(), body, sent: WallTime(1) })
+        };
+        let forged = |channel| message(honest, channel, Body::Text("forged".into()));
+        let number = 1 << self.rng.random_range(0..64);
+        let (slot, epoch, ballot) = (history.decided() + 1, history.epoch(), Ballot { round: number, node: honest });
+        let batch = Batch::of(vec![ordered::Entry::Message(forged(Channel::Ordered)?), ordered::Entry::Epoch(epoch.with(puppet))]);
+        let ask = match self.rng.random_range(0..9) {
+            0 => Ask::Tell(Letter { slots: [(slot, batch)].into(), ..Letter::default() }),
+            1 => {
+                let message = forged(Channel::Causal)?;
+                let tell = Tell { epoch: epoch.number, delivered: vec![message.id], messages: vec![message], ..Tell::default() };
+                Ask::Tell(Letter { tell, ..Letter::default() })
+            }
+            2 => Ask::Step(Step::Start { ballot, slot }),
+            3 => Ask::Step(Step::Update { ballot, slot, batch, commit: true }),
+            4 => Ask::Seat(number),
+            5 => Ask::Versions(Known { slot: number, origins: [(honest, number)].into(), ..Known::default() }),
+            6 | 7 if !self.healing => Ask::HandOver(vec![message(puppet, Channel::Ordered, self.chronicle.body(victim, puppet))?]),
+            _ => Ask::HandOver(vec![forged(Channel::Ordered)?]),
+        };
+        Some(Request::History(Box::new(HistoryCall { history: history.founding()?.id, ask })))
+    }
+}
+
+fn rumor(id: BlobId, versions: Vec<Version>) -> Request {
+    Request::Rumors(Rumors { records: vec![RecordEntry { id, versions: Record::from(versions) }], ..Rumors::default() })
+}

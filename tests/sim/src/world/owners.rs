@@ -1,0 +1,127 @@
+//! Closed networks with several owners, one of them hostile ([`super::forging`] says what that one does).
+//!
+//! The hostile guest never becomes honest. All rules of the checker and the chronicle hold among the honest hosts, which
+//! must come to rest while it goes on. Beyond these rules, an honest node:
+//!
+//! 1. lists only nodes that were admitted, and knows an honest one only with its owner and with addresses and lives that
+//!    it had, neither forgotten nor expelled;
+//! 2. lets no node of the hostile guest vote;
+//! 3. counts at most one copy for all nodes of the hostile guest, and fetches from them as from one peer;
+//! 4. answers none of them once it knows that the guest is expelled.
+
+use gossip_cdn_protocol::admission::{Entry, OwnerKey, Scope};
+use gossip_cdn_protocol::owner::{Guest, OwnerId};
+use gossip_cdn_protocol::transfer::MAX_RUNNING_PER_PEER;
+use gossip_cdn_protocol::{Command, Member, MemberState, NodeId, WallTime};
+use rand::RngExt;
+
+use super::forging::{FORGED_ADDRESS, Forger};
+use super::host::Host;
+use super::{Event, SECOND, World};
+
+/// The number of the hostile guest.
+pub(super) const HOSTILE: OwnerId = OwnerId(666);
+/// No invitation of a simulated network ends.
+const NEVER: WallTime = WallTime(u64::MAX);
+
+impl World {
+    /// The key of every closed simulated network.
+    pub fn founder() -> OwnerKey {
+        OwnerKey::of_founder([1; 32])
+    }
+
+    /// Closes the network: every host that starts from now on is invited, unless [`Self::leave_out`] says otherwise.
+    pub fn close(&mut self) {
+        self.invitation = Some(Self::founder().invite([2; 32], NEVER, u32::MAX, Vec::new()));
+    }
+
+    /// Gives a host no invitation. It belongs to an open network, and tries to meet the others.
+    pub fn leave_out(&mut self, host: usize) {
+        self.uninvited.insert(host);
+    }
+
+    /// These hosts, which have not started yet, belong to a new guest. Returns its key.
+    pub fn give_to_guest(&mut self, hosts: impl IntoIterator<Item = usize>, id: OwnerId, votes: bool) -> OwnerKey {
+        let guest = Guest { id, name: format!("guest-{}", id.0), votes };
+        let invitation = Self::founder().invite_guest(self.rng.random(), NEVER, guest, Vec::new()).expect("the founder invites guests");
+        let papers = Entry::Invited(invitation).papers(&self.rng.random::<[u8; 32]>().into());
+        let key = papers.owner_key().expect("a guest's first node has its key");
+        for host in hosts {
+            self.hosts[host].invitation = Some(key.invite(self.rng.random(), NEVER, u32::MAX, Vec::new()));
+        }
+        key
+    }
+
+    /// These hosts, which have not started yet, belong to the hostile guest. It has no right to vote.
+    pub fn give_to_hostile_guest(&mut self, hosts: impl IntoIterator<Item = usize>) {
+        let key = self.give_to_guest(hosts, HOSTILE, false);
+        self.forger = Some(Forger::new(key, &mut self.rng));
+        self.at(self.now + SECOND / 10, Event::Forge);
+    }
+
+    /// A host replaces its key at its next start, as with `--new-key`.
+    pub fn rotate(&mut self, host: usize) {
+        self.hosts[host].rotations += 1;
+    }
+
+    /// Divides the hosts of a seed: up to a third are hostile, and now and then one belongs to an honest guest. In every
+    /// fourth seed the founder expels the hostile guest before `end`.
+    pub(super) fn divide_by_dice(&mut self, end: u64) {
+        let count = self.hosts.len();
+        let hostile = self.rng.random_range(1..=(count / 3).max(1));
+        self.close();
+        self.give_to_hostile_guest(count - hostile..count);
+        if self.rng.random_ratio(1, 3) {
+            let votes = self.rng.random();
+            self.give_to_guest([1], OwnerId(7), votes);
+        }
+        if self.rng.random_ratio(1, 4) {
+            let at = self.rng.random_range(0..end);
+            self.at(at, Event::Expel);
+        }
+    }
+
+    /// The first host expels the hostile guest, if it runs and knows a node of it.
+    pub fn expel_hostile_guest(&mut self) {
+        if let Some(member) = self.members(0).into_iter().map(|view| view.member).find(|member| member.owner() == HOSTILE) {
+            self.ask(0, Command::Expel(member.id, Self::founder().expel(&member, Scope::Owner)));
+        }
+    }
+
+    /// The hosts that do not belong to the hostile guest.
+    pub(super) fn honest(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| !host.is_hostile())
+    }
+
+    /// Whether an id is that of a node of the hostile guest.
+    pub(super) fn is_hostile(&self, id: NodeId) -> bool {
+        let runs = || self.hosts.iter().any(|host| host.is_hostile() && host.id == id);
+        self.forger.as_ref().is_some_and(|forger| forger.puppet.id == id || runs())
+    }
+
+    /// Checks rules 1 to 3 for a host that asks its disk for something.
+    pub(super) fn check_among_owners(&mut self, number: usize, claims: &[Member]) {
+        let host = &self.hosts[number];
+        let Some(core) = host.core.as_ref().filter(|_| self.forger.is_some() && !host.is_hostile()) else { return };
+        let votes = core.history().epoch().voters.iter().any(|voter| self.is_hostile(*voter));
+        let fetches = host.landings.values().filter(|landing| landing.from.is_some_and(|from| self.is_hostile(from))).count();
+        self.checker.require(!votes, || format!("n{number} lets a node of the hostile guest vote"));
+        self.checker.require(fetches <= MAX_RUNNING_PER_PEER, || format!("n{number} gives the hostile guest {fetches} transfers"));
+        for claim in claims {
+            let holds = if self.is_hostile(claim.id) {
+                claim.owner() == HOSTILE && !claim.may_vote()
+            } else {
+                self.checker.on_claims(number, std::slice::from_ref(claim));
+                let is_real = self.honest().any(|host| host.id == claim.id && host.owner() == claim.owner());
+                is_real && claim.address != FORGED_ADDRESS && claim.state != MemberState::Forgotten
+            };
+            self.checker.require(holds, || format!("n{number} believes a forged claim: {claim:?}"));
+        }
+    }
+
+    /// Whether a host knows that the hostile guest is expelled.
+    pub(super) fn has_expelled(&self, number: usize) -> bool {
+        let is_out = |member: &Member| member.expulsion().is_some_and(|expulsion| expulsion.scope == Scope::Owner);
+        self.hosts[number].core.as_ref().is_some_and(|core| core.membership().others().any(|(member, _)| is_out(member)))
+    }
+}
