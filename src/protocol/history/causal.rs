@@ -158,6 +158,8 @@ pub struct Causal {
     delivered: BTreeMap<NodeId, u64>,
     newest: BTreeSet<MessageId>,
     slot: u64,
+    /// This node's causal messages come after this slot, even while it is not delivered here.
+    after: u64,
     pending: BTreeMap<MessageId, PendingMessage>,
     /// How many of the pending entries are names without a message.
     names: usize,
@@ -182,6 +184,7 @@ impl Causal {
             delivered,
             newest,
             slot,
+            after: 0,
             pending: BTreeMap::new(),
             names: 0,
             bytes: 0,
@@ -197,6 +200,11 @@ impl Causal {
             machine.count(id, me, machine.epoch().number);
         }
         machine
+    }
+
+    /// This node's next messages come after that slot, which must be sure to be decided.
+    pub fn follow(&mut self, slot: u64) {
+        self.after = slot;
     }
 
     /// Stops sending this node's own messages, until [`Self::speak`].
@@ -259,7 +267,7 @@ impl Causal {
 
     /// The frontier of a causal message that this node would send now.
     pub fn frontier(&self) -> Frontier {
-        Frontier { slot: self.slot, newest: self.newest.iter().copied().filter(|id| id.origin != self.me).collect() }
+        Frontier { slot: self.slot.max(self.after), newest: self.newest.iter().copied().filter(|id| id.origin != self.me).collect() }
     }
 
     /// Whether all causal messages of this node are on its disk.

@@ -87,7 +87,7 @@ text_serde!(MessageId);
 /// What comes before a message.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Frontier {
-    /// The last slot that the origin had delivered.
+    /// The last slot that the origin had delivered, or may have reported to a client before a crash.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub slot: u64,
     /// The newest causal messages delivered or sent there: those that come before no other of them. If the number of an

@@ -119,6 +119,8 @@ pub struct Ordered {
     accepted: BTreeMap<u64, Accepted>,
     /// The last slot whose decision is on disk or on its way there.
     decided: u64,
+    /// The last slot whose batch was on this node's disk, as accepted, before it was decided here.
+    foreseen: u64,
     /// The greatest ballot of which this node heard a Commit, and the last slot that it committed.
     committed: Option<(Ballot, u64)>,
     ordered: BTreeMap<NodeId, u64>,
@@ -170,6 +172,7 @@ impl Ordered {
             promised,
             accepted,
             decided,
+            foreseen: 0,
             committed: None,
             ordered,
             waiting: BTreeMap::new(),
@@ -225,6 +228,21 @@ impl Ordered {
     /// The last slot known decided.
     pub fn decided(&self) -> u64 {
         self.decided
+    }
+
+    /// The last slot whose batch was on this node's disk before it was decided here. After a crash that loses the
+    /// decision, the node still knows that the batch's messages may be in that slot.
+    pub fn foreseen(&self) -> u64 {
+        self.foreseen
+    }
+
+    /// Whether the disk has that batch as accepted for the slot, and no other one is on its way there.
+    fn has_accepted_durably(&self, slot: u64, batch: &Batch) -> bool {
+        let accepts = |then: &AfterOrdered| match then {
+            AfterOrdered::OwnReceived(_, of) | AfterOrdered::Answer(_, Vote::Received { slot: of, .. }) => *of == slot,
+            AfterOrdered::Answer(..) | AfterOrdered::OwnConfirm(_) | AfterOrdered::Decided(..) => false,
+        };
+        self.accepted.get(&slot).is_some_and(|accepted| accepted.batch == *batch) && !self.disk.iter().flatten().any(accepts)
     }
 
     /// Whether this node's ballot is confirmed by a majority.
@@ -340,6 +358,9 @@ impl Ordered {
     fn record(&mut self, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
         debug_assert_eq!(slot, self.decided + 1, "slots are decided in order");
         self.decided = slot;
+        if self.has_accepted_durably(slot, &batch) {
+            self.foreseen = slot;
+        }
         self.silence = (std::mem::take(&mut self.step) * 2).clamp(SILENCE, LONGEST_SILENCE);
         self.accepted.retain(|accepted, _| *accepted > slot);
         for message in batch.messages().filter(|_| !is_planted(Bug::DeliveredTwice)) {

@@ -18,6 +18,8 @@
 //!    messages. See [`speaking`].
 //! 5. Everything that follows from a change of the durable state waits for the disk. Persists are reported in their
 //!    order.
+//! 6. A client learns the place of its message before the delivery is durable only if the disk has the slot's batch.
+//!    After a crash, causal messages come after that slot. See [`answered`].
 
 mod catching_up;
 mod hearing;
@@ -41,7 +43,7 @@ use crate::history::disk::{Founding, HistoryChange, HistoryStore, Order, Owner, 
 use crate::history::epoch::Epoch;
 use crate::history::letters::Letters;
 use crate::history::message::{Body, Channel, Message, MessageId};
-use crate::history::ordered::{self, Ordered};
+use crate::history::ordered::{self, Batch, Ordered};
 use crate::history::seats::Seats;
 use crate::history::sending::Sending;
 use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall, Holdings};
@@ -148,7 +150,7 @@ pub enum Effect {
     /// These undelivered messages of this node get new names in the history that it joins.
     Renamed(BTreeMap<MessageId, MessageId>),
     /// A message of this node has its final place in the common order, and everything before it is here. The persist
-    /// that follows contains its delivery.
+    /// that follows contains its delivery. Only reported if the disk has the batch already.
     Ordered(MessageId, Order),
     /// The delivery of a message is durable. Each message is reported once, in this node's order.
     Delivered(Place),
@@ -226,6 +228,7 @@ impl Replica {
             kept.into_iter().partition(|message| message.id.channel == Channel::Ordered);
         let own = kept_ordered.iter().filter(|message| message.id.origin == me).map(|message| message.id.sequence).max();
         let last = own.max(speech.last_ordered()).max(ordered.get(&me).copied()).unwrap_or(0);
+        let answered = answered(&remembered, &decided, &kept_ordered);
         let mut asking = Asking::default();
         asking.doubt(now);
         let mut replica = Self {
@@ -256,6 +259,7 @@ impl Replica {
         }
         replica.ordered.set_silent(true);
         replica.causal.fall_silent();
+        replica.causal.follow(answered);
         Ok(replica)
     }
 
@@ -496,7 +500,7 @@ impl Replica {
             let slot = self.delivery.slot();
             for place in places.iter().filter(|place| place.id.origin == self.me) {
                 self.names.on_ordered(place.id.sequence);
-                out.extend(place.order.map(|order| Effect::Ordered(place.id, order)));
+                out.extend(place.order.filter(|_| slot == self.ordered.foreseen()).map(|order| Effect::Ordered(place.id, order)));
             }
             self.persist(changes, Then::Delivered(places), out);
             self.with_causal(world, out, |causal, now, out| causal.on_slot(now, slot, out));
@@ -522,6 +526,18 @@ impl Replica {
         self.seats.check();
         assert!(self.founding.is_some() || self.delivery.index() == 0, "without a history nothing is delivered");
     }
+}
+
+/// The last slot that this node may have reported to a client before it ended, and whose delivery the disk lacks; 0 if
+/// there is none. `own` are the node's undelivered ordered messages.
+///
+/// That slot will be decided, even if its batch never had a majority: the message in it is in no earlier slot, and this
+/// node hands it over until it has a place.
+fn answered(remembered: &Remembered, decided: &VecDeque<(u64, Batch)>, own: &[Message]) -> u64 {
+    let own: BTreeSet<MessageId> = own.iter().map(|message| message.id).collect();
+    let accepted = remembered.accepted.iter().map(|(slot, accepted)| (*slot, &accepted.batch));
+    let batches = decided.iter().map(|(slot, batch)| (*slot, batch)).chain(accepted);
+    batches.filter(|(_, batch)| batch.messages().any(|message| own.contains(&message.id))).map(|(slot, _)| slot).max().unwrap_or(0)
 }
 
 /// What the causal channel remembers. The disk does not keep the channel's newest messages. Instead, this takes the

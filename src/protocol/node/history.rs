@@ -3,8 +3,8 @@
 //! 1. All changes that one input causes are one persist.
 //! 2. A client that sends a message gets one answer: when the message is durable or, if the client waits for the
 //!    delivery, when it is delivered or the client's timeout passes. For an ordered message the client does not wait
-//!    until this node's disk has the delivery, because a majority has it. It gets its answer as soon as this node asks
-//!    for the persist.
+//!    until this node's disk has the delivery, if that disk has the batch as accepted. It then gets its answer as soon
+//!    as this node asks for the persist.
 //! 3. Messages that clients send while the node joins a history are accepted as soon as it has joined.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -91,6 +91,11 @@ impl Telling {
         ends.into_iter().chain(self.retiring.map(|(_, until)| until)).chain(self.founds).min()
     }
 
+    /// Whether that change is a delivery for which a client waits.
+    fn is_awaited(&self, change: &HistoryChange) -> bool {
+        matches!(change, HistoryChange::Deliver(place, _) if self.waiting.contains_key(&place.id))
+    }
+
     /// Sends the answers that had to follow a persist.
     fn tell(&mut self, out: &mut Outbox) {
         out.extend(self.told.drain(..).map(|(call, said)| Output::Reply(call, Reply::Say(Ok(said)))));
@@ -134,6 +139,7 @@ impl<S: Store> Node<S> {
     fn perform_effect(&mut self, now: Now, effect: Effect, out: &mut Outbox) {
         match effect {
             Effect::Persist(changes) => {
+                self.telling.urgent |= changes.iter().any(|change| self.telling.is_awaited(change));
                 self.telling.changes.extend(changes);
                 self.telling.persists += 1;
             }

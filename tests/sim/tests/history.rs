@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::history::disk::Place;
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{ClientCall, Command, Reply, Said, SayFault, Standing};
 use gossip_cdn_sim::world::{Again, Unsynced};
@@ -26,6 +27,12 @@ fn voters(count: usize) -> World {
 
 fn say_all(world: &mut World, host: usize) -> Vec<ClientCall> {
     CHANNELS.iter().map(|channel| world.say(host, *channel, None).expect("it runs")).collect()
+}
+
+/// Whether the client learned its message's place in the common order, before or after the delivery was on disk.
+fn has_number(reply: Option<&Reply>) -> bool {
+    let Some(Reply::Say(Ok(said))) = reply else { return false };
+    matches!(said.standing, Standing::Ordered(_) | Standing::Delivered(Place { order: Some(_), .. }))
 }
 
 #[track_caller]
@@ -183,7 +190,7 @@ fn messages_are_ordered_where_round_trips_or_disks_take_seconds() {
         world.run_for(seconds(60));
         for call in calls {
             let reply = world.reply(call);
-            assert!(matches!(reply, Some(Reply::Say(Ok(Said { standing: Standing::Ordered(_), .. })))), "{seed} {model:?}: {reply:?}");
+            assert!(has_number(reply.as_ref()), "{seed} {model:?}: {reply:?}");
         }
     }
 }
@@ -202,7 +209,7 @@ fn a_young_network_outlives_its_founder() {
         world.crash(0, Unsynced::Keep(0));
         let call = world.say(2, Channel::Ordered, Some(seconds(60))).expect("it runs");
         world.run_for(seconds(60));
-        let is_ordered = matches!(world.reply(call), Some(Reply::Say(Ok(Said { standing: Standing::Ordered(_), .. }))));
+        let is_ordered = has_number(world.reply(call).as_ref());
         assert!(is_ordered && world.messages().1 > u64::from(was_delivered), "seed {seed}, after {age:?}: {:?}", world.messages());
         assert_eq!(world.history_gap(), None, "seed {seed}, after {age:?}");
     }
@@ -219,7 +226,7 @@ fn messages_that_wait_for_a_majority_are_delivered_soon_after_it_is_back() {
         world.start(1);
         world.run_for(seconds(7));
         let reply = world.reply(call);
-        assert!(matches!(reply, Some(Reply::Say(Ok(Said { standing: Standing::Ordered(_), .. })))), "after {away} s: {reply:?}");
+        assert!(has_number(reply.as_ref()), "after {away} s: {reply:?}");
     }
 }
 
@@ -288,7 +295,7 @@ fn who_is_forgotten_leaves_a_majority_to_the_others_and_votes_again_when_it_come
         world.crash(2, Unsynced::KeepAll);
         let call = world.say(1, Channel::Ordered, Some(seconds(60))).expect("it runs");
         world.run_for(seconds(60));
-        let is_ordered = matches!(world.reply(call), Some(Reply::Say(Ok(Said { standing: Standing::Ordered(_), .. }))));
+        let is_ordered = has_number(world.reply(call).as_ref());
         assert_eq!(is_ordered, is_forgotten);
         (2..4).for_each(|host| world.start(host));
         world.run_for(seconds(60));
@@ -339,4 +346,36 @@ fn of_two_voters_one_may_stop_and_messages_go_on() {
         assert_eq!(world.messages(), (6, 6));
         assert_all_alike(&world);
     }
+}
+
+/// Of eight hosts one coordinates, six others vote, and one learns.
+#[test]
+fn a_causal_message_follows_an_ordered_one_that_was_answered_just_before_a_crash() {
+    let mut early = 0;
+    for host in 0..8 {
+        let mut world = voters(7);
+        let learner = world.add();
+        world.start(learner);
+        world.run_for(seconds(10));
+        let call = world.say(host, Channel::Ordered, Some(seconds(30))).expect("it runs");
+        let reply = loop {
+            assert!(world.step());
+            if let Some(reply) = world.reply(call) {
+                break reply;
+            }
+        };
+        let Reply::Say(Ok(Said { standing, .. })) = reply else { panic!("{reply:?}") };
+        assert_ne!(standing, Standing::Pending);
+        assert!(host != learner || matches!(standing, Standing::Delivered(_)), "a learner's disk has no batch");
+        early += usize::from(matches!(standing, Standing::Ordered(_)));
+        world.crash(host, Unsynced::Keep(0));
+        world.start(host);
+        while world.say(host, Channel::Causal, None).is_none() {
+            assert!(world.step());
+        }
+        world.run_for(seconds(20));
+        assert_all_alike(&world);
+        assert_eq!(world.messages(), (2, 2));
+    }
+    assert!(early > 0, "no client was answered before the delivery was on disk");
 }
