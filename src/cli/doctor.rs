@@ -274,6 +274,12 @@ fn history(status: Result<&Value, &CommandFault>, members: Result<&Value, &Comma
                       node with --found";
         return Finding::warning("messages", format!("{detail}: the node belongs to no message history"), remedy);
     }
+    let forks: Vec<String> = entries(history, "forks").map(fork).collect();
+    if !forks.is_empty() {
+        let remedy = "a node lies, or a voter's folder was put back without --restored. Do not rely on the order of messages from that \
+                      slot on; see \"When the history has forked\" in docs/running.md";
+        return Finding::fault("messages", format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
+    }
     let votes = |member: &Value| entries(epoch, "voters").any(|voter| *voter == member["id"]);
     let count = |state: &str| entries(members, "members").filter(|member| member["state"] == state && votes(member)).count();
     let (all, alive, suspect) = (entries(epoch, "voters").count(), count("alive"), count("suspect"));
@@ -296,6 +302,14 @@ fn history(status: Result<&Value, &CommandFault>, members: Result<&Value, &Comma
     } else {
         Finding::fine("messages", detail)
     }
+}
+
+/// What the status knows about a fork, in words.
+fn fork(fork: &Value) -> String {
+    let slot = fork["slot"].as_u64().map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
+    let ballot = fork["ballot"].as_u64().zip(fork["coordinator"].as_str());
+    let ballot = ballot.map(|(round, node)| format!(", which this node got in ballot {round} of node {node}")).unwrap_or_default();
+    format!("node {} has other messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
 }
 
 /// Whether the node is registered at its bootstrap nodes.
@@ -355,6 +369,15 @@ mod tests {
         );
         assert!(bootstraps(Ok(&json!({"bootstraps": {}}))).is_empty());
         assert_eq!(bootstraps(Ok(&json!({})))[0].verdict, Verdict::Unknown);
+    }
+
+    #[test]
+    fn a_fork_is_a_fault_that_names_node_slot_and_ballot() {
+        let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
+        let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
+        let finding = history(Ok(&status), Ok(&json!({})));
+        let said = "node a has other messages in slot 7, which this node got in ballot 2 of node c; node b has other messages in a slot";
+        assert!(finding.verdict == Verdict::Fault && finding.detail.ends_with(said), "{finding:?}");
     }
 
     #[test]

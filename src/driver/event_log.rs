@@ -64,6 +64,10 @@ fn log(event: &Event) {
             %member, history = %founding.id,
             "a member has another message history; to join the two, run `gossip-cdn adopt-history` on the nodes of one of them"
         ),
+        Event::HistoryForked(fork) => tracing::error!(
+            member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
+            "the message history has forked: a member has other ordered messages than this node; `gossip-cdn doctor` says what to do"
+        ),
         Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; calling it"),
         Event::NotTaken(address, why) => tracing::warn!(address, "another node refuses this one: {why}"),
         Event::Expelled => {

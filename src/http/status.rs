@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, get};
+use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
 use gossip_cdn_protocol::{NodeId, StoreFault};
@@ -136,6 +137,27 @@ struct HistoryShown {
     apart: Vec<String>,
     /// Histories that this node left.
     set_aside: Vec<String>,
+    /// Live members with other messages in a slot than this node; at most 16. Empty unless a node lies or a voter's
+    /// disk has forgotten a vote.
+    forks: Vec<ForkShown>,
+}
+
+/// A member whose order of messages differs from this node's.
+#[derive(Debug, Serialize, ToSchema)]
+struct ForkShown {
+    /// Its node id.
+    node: String,
+    /// The first slot that differs, once the two nodes have found it.
+    slot: Option<u64>,
+    /// The round of the ballot in which this node voted on that slot, if it did.
+    ballot: Option<u64>,
+    /// The coordinator of that ballot.
+    coordinator: Option<String>,
+}
+
+fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkShown {
+    let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();
+    ForkShown { node: node.to_string(), slot, ballot, coordinator }
 }
 
 fn transaction(told: &HistoryStatus) -> TransactionShown {
@@ -174,6 +196,7 @@ fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryShown, StoreFau
         slot: told.slot,
         pending: told.pending,
         apart: told.apart.iter().map(|founding| founding.id.to_string()).collect(),
+        forks: told.forks.iter().map(fork).collect(),
         set_aside: store.histories_set_aside()?.iter().map(|(founding, _)| founding.id.to_string()).collect(),
     })
 }

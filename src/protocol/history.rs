@@ -10,10 +10,11 @@
 //! | [`replica`] | everything put together: delivery in one order, synchronisation, seats |
 //!
 //! Each machine can be built and run alone. [`message`] and [`epoch`] define the values that they share, [`disk`]
-//! defines what a node stores, and [`talk`] defines the calls between nodes.
+//! defines what a node stores, and [`talk`] defines the calls between nodes. [`chain`] hashes the decided slots.
 
 mod asking;
 pub mod causal;
+pub mod chain;
 mod delivery;
 pub mod disk;
 pub mod epoch;

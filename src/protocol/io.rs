@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::admission::{Expulsion, NotAdmitted};
+use crate::history::chain::Fork;
 use crate::history::disk::{Founding, Order, Place};
 use crate::history::epoch::Epoch;
 use crate::history::message::{Body, Channel, MessageId};
@@ -497,6 +498,8 @@ pub struct HistoryStatus {
     pub founding: Option<Founding>,
     /// Other histories that this node met. Neither they nor this node's history yields.
     pub apart: Vec<Founding>,
+    /// Live nodes of this history that have another batch in a slot.
+    pub forks: Vec<Fork>,
     /// The voters.
     pub epoch: Epoch,
     /// The node whose ballot this node follows.
@@ -660,6 +663,8 @@ pub enum Event {
     HistoryJoined(Founding),
     /// That node belongs to another history, and neither history yields.
     HistoriesApart(NodeId, Founding),
+    /// This node found that another one has another batch in a slot, or learned more about it.
+    HistoryForked(Fork),
     /// A member's heartbeats have stopped, so this node calls it at once.
     Silent(NodeId),
 }

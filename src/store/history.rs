@@ -13,10 +13,11 @@
 mod changes;
 pub(super) mod rows;
 
-use gossip_cdn_protocol::StoreFault;
+use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
-use gossip_cdn_protocol::history::ordered::{Batch, Entry};
+use gossip_cdn_protocol::history::ordered::{Ballot, Batch, Entry};
+use gossip_cdn_protocol::{ContentHash, StoreFault};
 use redb::Error;
 use uuid::Uuid;
 
@@ -72,6 +73,14 @@ impl HistoryStore for Store {
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault> {
         self.of_history(Vec::new(), |history| history.slots(from, limit))
+    }
+
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault> {
+        self.of_history(None, |history| link(&history.view, history.id, slot))
+    }
+
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault> {
+        self.of_history(None, |history| history.ballot(slot))
     }
 
     fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault> {
@@ -139,6 +148,9 @@ impl History {
             let (slot, accepted) = row?;
             remembered.accepted.insert(rows::number_of(slot.value()), rows::accepted_of(accepted.value())?);
         }
+        if decided > 0 && link(&self.view, self.id, decided)?.is_none() {
+            return Err(damaged("the hash of a slot is missing"));
+        }
         remembered.kept = self.kept()?;
         remembered.left = set_aside(&self.view)?.into_iter().map(|(founding, _)| founding.id).collect();
         let (first, last) = rows::all_of(self.id);
@@ -166,6 +178,11 @@ impl History {
         // The rows after the decided slots hold what was accepted.
         let decided = slots.take_while(|row| row.as_ref().map_or(true, |(slot, _)| *slot <= self.state.decided));
         decided.take(limit).map(|row| row.and_then(|(slot, row)| Ok((slot, rows::batch_of(row.value())?)))).collect()
+    }
+
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, Error> {
+        let row = self.view.get(tables::SLOTS, &self.at(slot))?.filter(|_| slot <= self.state.decided);
+        row.map_or(Ok(None), |row| rows::ballot_of(row.value()))
     }
 
     /// The places from that index on, each with where its message is stored.
@@ -235,6 +252,11 @@ impl HistoryState {
     fn size(&self) -> HistorySize {
         HistorySize { messages: self.index, bytes: self.bytes }
     }
+}
+
+/// The link of a decided slot.
+fn link(view: &View, history: Uuid, slot: u64) -> Result<Option<Link>, Error> {
+    Ok(view.get(tables::CHAIN, &rows::at(history, slot))?.map(|row| Link { slot, hash: ContentHash(*row.value()) }))
 }
 
 /// The histories that the node left for another one.

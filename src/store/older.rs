@@ -1,11 +1,12 @@
-//! Folders of format 5. Their first opening moves everything into the current tables, in one commit.
+//! Folders of formats 5 and 6. Their first opening moves everything into the current tables, in one commit.
 //!
-//! Such a folder has separate tables for each history. If the node was killed, the journal has payloads, records and
-//! changes of the history. Their rows follow from the rules of a batch.
+//! Format 5 has separate tables for each history. If the node was killed, the journal has payloads, records and changes
+//! of the history. Their rows follow from the rules of a batch. Format 6 lacks only the chained hashes of the slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{HistoryChange, Order, Place};
 use gossip_cdn_protocol::history::message::Message;
 use gossip_cdn_protocol::history::ordered::{Accepted, Batch as Entries, Entry};
@@ -16,7 +17,7 @@ use redb::{Database, Durability, Error, Key, ReadableDatabase, ReadableTable, Ta
 use uuid::Uuid;
 
 use super::history::History;
-use super::history::rows::{self, Standing, damaged};
+use super::history::rows::{self, HistoryState, Standing, damaged};
 use super::opening::change;
 use super::payloads::pins::Pins;
 use super::tables::encoding::{self, Rest};
@@ -53,7 +54,9 @@ pub(super) fn bring(database: &Database, bodies: impl Iterator<Item = (u64, Vec<
         tables::make(transaction)?;
         let histories = transaction.open_table(tables::HISTORIES.definition)?;
         let ids: Vec<Uuid> = histories.iter()?.map(|row| Ok(Uuid::from_bytes(*row?.0.value()))).collect::<Result<_, Error>>()?;
-        ids.into_iter().try_for_each(|id| bring_history(transaction, id))
+        drop(histories);
+        ids.into_iter().try_for_each(|id| bring_history(transaction, id))?;
+        chain(transaction)
     })?;
     let begin = || Ok(database.begin_read()?);
     let replayed = begin()?.open_table(tables::META.definition)?.get(REPLAYED)?;
@@ -75,6 +78,21 @@ pub(super) fn bring(database: &Database, bodies: impl Iterator<Item = (u64, Vec<
         recent.leave(0).put_into(transaction)?;
         tables::note_journaled(transaction, until)
     })
+}
+
+/// Writes the chained hashes of all decided slots.
+pub(super) fn chain(transaction: &WriteTransaction) -> Result<(), Error> {
+    let (slots, mut chain) = (transaction.open_table(tables::SLOTS.definition)?, transaction.open_table(tables::CHAIN.definition)?);
+    for row in transaction.open_table(tables::HISTORIES.definition)?.iter()? {
+        let (id, state) = row?;
+        let (id, state): (Uuid, HistoryState) = (Uuid::from_bytes(*id.value()), tables::from_json(state.value())?);
+        let mut link = Link::START;
+        for key in (1..=state.decided).map(|slot| rows::at(id, slot)) {
+            link = link.then(&rows::batch_of(slots.get(&key)?.ok_or_else(|| damaged("a slot is missing"))?.value())?);
+            chain.insert(&key, &link.hash.0)?;
+        }
+    }
+    Ok(())
 }
 
 /// Passes the rows of a history's own table to `see`, and deletes the table.
@@ -252,7 +270,7 @@ mod tests {
     use crate::journal::{CAPACITY, Journal};
     use crate::tables::encoding::write_number;
 
-    /// Turns the folder into one of format 5, with that body in its journal, and opens it.
+    /// Turns the folder into one of an older format, with that body in its journal, and opens it.
     fn reopened(mut fixture: Fixture, fill: impl FnOnce(&WriteTransaction), body: &[u8]) -> Fixture {
         fixture.stop().unwrap();
         let transaction = fixture.store.shared.database.begin_write().unwrap();
@@ -349,5 +367,26 @@ mod tests {
         let remembered = fixture.store.remembered().unwrap();
         assert_eq!((remembered.kept, remembered.accepted.len(), remembered.slot), (vec![kept], 0, 2));
         assert_eq!((remembered.causal, remembered.ordered[&node(1)], fixture.store.first_index_after(1).unwrap()), (vec![causal], 2, 3));
+        assert_eq!(fixture.store.link(2).unwrap(), Some(Link::START.then(&batch(&first)).then(&batch(&second))));
+    }
+
+    #[tokio::test]
+    async fn a_folder_of_format_6_gets_the_chain_of_the_slots_in_its_tables_and_its_journal() {
+        let batches = [1, 2].map(|sequence| Entries::of(vec![Entry::Message(message(Channel::Ordered, sequence))]));
+        let state = |decided: u64| serde_json::json!({"decided": decided, "slot": 0, "index": 0, "number": 0, "bytes": 0}).to_string();
+        let fixture = Fixture::new();
+        let mut journaled = Recent::default().change(0, || fixture.store.shared.database.begin_read()).unwrap();
+        journaled.insert(tables::SLOTS, &rows::at(Uuid::nil(), 2), &rows::slot_row(&batches[1], None));
+        journaled.insert(tables::HISTORIES, Uuid::nil().as_bytes(), state(2).as_bytes());
+        let fill = |transaction: &WriteTransaction| {
+            transaction.delete_table(tables::CHAIN.definition).unwrap();
+            let mut slots = transaction.open_table(tables::SLOTS.definition).unwrap();
+            slots.insert(&rows::at(Uuid::nil(), 1), rows::slot_row(&batches[0], None).as_slice()).unwrap();
+            transaction.open_table(tables::HISTORIES.definition).unwrap().insert(Uuid::nil().as_bytes(), state(1).as_bytes()).unwrap();
+        };
+        let fixture = reopened(fixture, fill, &journaled.into_body());
+        let link = Some(batches.iter().fold(Link::START, Link::then));
+        assert_eq!(fixture.store.link(2).unwrap(), link);
+        assert_eq!(fixture.reopened().store.link(2).unwrap(), link);
     }
 }

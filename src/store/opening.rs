@@ -196,6 +196,10 @@ fn find(folder: &Folder, database: &Database, options: &Options, hasher: &ItemHa
     }
     let (bytes, rows) = (bodies.iter().map(|body| body.len() as u64).sum(), Memtable::default());
     (sequence..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
+    if older::lacks(database, tables::CHAIN)? {
+        // The last slots may be in the journal. Its rows are whole values, so it does no harm that it keeps them too.
+        change(database, Durability::Immediate, |transaction| rows.put_into(transaction).and_then(|()| older::chain(transaction)))?;
+    }
     let recent = Recent::of(rows, journal.sequence());
     let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(database.begin_read()?)), hasher)?;
     let mut found = FolderContent { journal, bytes, recent, damaged: damaged.len(), summary };
@@ -340,10 +344,10 @@ mod tests {
         assert_eq!(snapshot(dir.path()), before);
 
         let card = dir.path().join("store.json");
-        std::fs::write(&card, r#"{"format": 7, "whatever": []}"#).unwrap();
+        std::fs::write(&card, r#"{"format": 8, "whatever": []}"#).unwrap();
         let before = snapshot(dir.path());
         let newer = refused(dir.path(), options());
-        assert!(matches!(newer, OpenError::NewerFormat { found: 7, ours: 6, .. }), "{newer}");
+        assert!(matches!(newer, OpenError::NewerFormat { found: 8, ours: 7, .. }), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
         std::fs::write(&card, r#"{"format": 1, "cluster": "test"}"#).unwrap();

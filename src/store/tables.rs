@@ -111,6 +111,8 @@ tables! {
     20 FIRSTS: &[u8; 24] => u64, "firsts_v2";
     /// The sequence delivered last of each origin and channel.
     21 LAST: &[u8; 33] => u64, "last_v2";
+    /// The chained hash at each decided slot.
+    22 CHAIN: &[u8; 24] => &[u8; 32], "chain_v1";
 }
 
 fn put_into<K: Key, V: Value>(

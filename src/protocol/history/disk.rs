@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::history::chain::Link;
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Message, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch};
@@ -87,7 +88,8 @@ pub enum HistoryChange {
     /// This node accepts a batch for a slot, which also promises the batch's ballot. Replaces what it had accepted for
     /// that slot.
     Accept(u64, Accepted),
-    /// The next slot is decided, and that epoch is in force after it. Deletes what was accepted for the slot.
+    /// The next slot is decided, and that epoch is in force after it. Adds its [`Link`], and deletes what was
+    /// accepted for the slot.
     Decide(u64, Batch, Epoch),
     /// A message is delivered here. Deletes it from the undelivered ones.
     Deliver(Place, Message),
@@ -172,6 +174,12 @@ pub trait HistoryStore {
 
     /// At most `limit` decided slots, from slot `from` on.
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault>;
+
+    /// The link of a decided slot.
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault>;
+
+    /// The ballot of a decided slot, if its batch is the one that this node accepted last for it.
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault>;
 
     /// At most `limit` places, from index `from` on.
     fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault>;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
+use crate::history::chain::Link;
 use crate::history::disk::{Founding, HistoryChange, HistoryStore, Owner, Place, Remembered};
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Message, MessageId};
@@ -18,6 +19,7 @@ struct Tables {
     promised: Option<Ballot>,
     accepted: BTreeMap<u64, Accepted>,
     slots: BTreeMap<u64, (Batch, Epoch)>,
+    links: BTreeMap<u64, (Link, Option<Ballot>)>,
     kept: BTreeMap<MessageId, Message>,
     withheld: BTreeSet<MessageId>,
     messages: BTreeMap<MessageId, Message>,
@@ -78,6 +80,9 @@ impl MemoryHistory {
             }
             HistoryChange::Decide(slot, batch, epoch) => {
                 assert_eq!(slot, tables.slots.keys().next_back().map_or(1, |last| last + 1), "slots are decided in order");
+                let link = tables.links.get(&(slot - 1)).map_or(Link::START, |(link, _)| *link).then(&batch);
+                let accepted = tables.accepted.get(&slot).filter(|accepted| accepted.batch == batch);
+                tables.links.insert(slot, (link, accepted.map(|accepted| accepted.ballot)));
                 tables.accepted.retain(|accepted, _| *accepted > slot);
                 tables.slots.insert(slot, (batch, epoch));
             }
@@ -168,6 +173,14 @@ impl HistoryStore for MemoryHistory {
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault> {
         Ok(self.current().slots.range(from..).take(limit).map(|(slot, (batch, _))| (*slot, batch.clone())).collect())
+    }
+
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault> {
+        Ok(self.current().links.get(&slot).map(|(link, _)| *link))
+    }
+
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault> {
+        Ok(self.current().links.get(&slot).and_then(|(_, ballot)| *ballot))
     }
 
     fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault> {

@@ -7,6 +7,7 @@
 //! | [`Letters`] | collects the news for each node |
 //! | [`Asking`], [`Sending`] | fetch and send missing history |
 //! | [`Seats`] | decides who votes next |
+//! | [`Forks`] | notices nodes that have another batch in a slot |
 //!
 //! What must hold:
 //!
@@ -22,6 +23,7 @@
 //!    After a crash, causal messages come after that slot. See [`answered`].
 
 mod catching_up;
+mod forks;
 mod hearing;
 mod joining;
 mod names;
@@ -38,6 +40,7 @@ use uuid::Uuid;
 
 use crate::history::asking::{Asking, SessionId};
 use crate::history::causal::{self, Causal};
+use crate::history::chain::{Fork, Link};
 use crate::history::delivery::Delivery;
 use crate::history::disk::{Founding, HistoryChange, HistoryStore, Order, Owner, Place, Remembered};
 use crate::history::epoch::Epoch;
@@ -53,6 +56,7 @@ use crate::io::PeerCall;
 use crate::item::first_eight;
 use crate::store::StoreFault;
 use crate::time::{Instant, Now};
+use forks::Forks;
 use names::Names;
 use speaking::Speech;
 
@@ -134,6 +138,8 @@ pub enum Asked {
     Seat,
     /// What a voter has, in that epoch.
     Holdings(u64),
+    /// A link of the chain. The answer must leave at most this many slots in question.
+    Link(u64),
 }
 
 /// What the caller has to do, in this order.
@@ -158,6 +164,8 @@ pub enum Effect {
     Joined(Founding),
     /// That node belongs to another history, and neither history yields.
     Apart(NodeId, Founding),
+    /// This node found a fork, or learned more about one.
+    Forked(Fork),
 }
 
 /// What to do when a persist is durable.
@@ -189,6 +197,7 @@ pub struct Replica {
     asking: Asking,
     sending: Sending,
     seats: Seats,
+    forks: Forks,
     /// The names of this node's ordered messages.
     names: Names,
     /// The ids under which messages are this node's own.
@@ -241,6 +250,7 @@ impl Replica {
             owner: owner.clone(),
             speech,
             causal: Causal::new(me, epoch.clone(), causal_memory(&owner, &remembered, kept_causal), now),
+            forks: Forks::new(store.link(remembered.decided)?.unwrap_or(Link::START)),
             delivery: Delivery::new(&remembered, decided),
             ordered: Ordered::new(me, epoch, Remembered { ordered, ..remembered }, now),
             letters: Letters::default(),
@@ -292,11 +302,11 @@ impl Replica {
     }
 
     /// A fingerprint of the history and of everything that is known of it here. It is equal on two nodes if neither
-    /// lacks anything.
+    /// lacks anything, and both have the same batches in their slots.
     pub fn fingerprint(&self) -> Option<u64> {
         let founding = self.founding.filter(|_| !self.joining)?;
         let mut hasher = blake3::Hasher::new();
-        hasher.update(founding.id.as_bytes()).update(&self.ordered.decided().to_be_bytes());
+        hasher.update(founding.id.as_bytes()).update(&self.forks.last.hash.0);
         for (origin, last) in self.causal.delivered() {
             hasher.update(origin.0.as_bytes()).update(&last.to_be_bytes());
         }
@@ -524,6 +534,7 @@ impl Replica {
         self.asking.check();
         self.sending.check();
         self.seats.check();
+        assert_eq!(self.forks.last.slot, self.ordered.decided(), "every decided slot is in the chain");
         assert!(self.founding.is_some() || self.delivery.index() == 0, "without a history nothing is delivered");
     }
 }

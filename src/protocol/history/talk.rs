@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::history::causal::Tell;
+use crate::history::chain::Link;
 use crate::history::disk::Founding;
 use crate::history::message::{Message, MessageId};
 use crate::history::ordered::{Ballot, Batch, Step, Vote};
@@ -51,6 +52,8 @@ pub enum Ask {
     Seat(u64),
     /// Asks a voter which messages it has, to settle that epoch. Answered by [`HistoryAnswer::Holdings`].
     Settle(u64),
+    /// The sender's link of a slot, to find where the two nodes differ. Answered by [`HistoryAnswer::Link`].
+    Link(Link),
 }
 
 /// News for another node, collected while the previous letter to it was not answered.
@@ -75,6 +78,9 @@ pub struct Known {
     /// In an answer: what the answering node has seen of the asking one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traces: Option<Traces>,
+    /// In an answer: the link of the last slot that both nodes know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<Link>,
 }
 
 /// What a node has seen of another one. The other one remembers all of it, unless its disk has forgotten something or
@@ -152,6 +158,8 @@ pub enum HistoryAnswer {
     Update(Update),
     /// What the answering node has.
     Holdings(Holdings),
+    /// The answering node's link of the same slot, if that is decided there.
+    Link(Option<Link>),
     /// The answering node cannot do this now: it serves as many nodes as it can, its disk is full, or it is silent
     /// after a start.
     Busy,
@@ -173,7 +181,7 @@ impl Ask {
     /// Whether the answering node changes nothing on its disk for this call.
     pub fn only_reads(&self) -> bool {
         match self {
-            Self::Versions(_) | Self::UpdateMe(_) | Self::Settle(_) | Self::Seat(_) => true,
+            Self::Versions(_) | Self::UpdateMe(_) | Self::Settle(_) | Self::Seat(_) | Self::Link(_) => true,
             Self::Tell(_) | Self::Step(_) | Self::HandOver(_) => false,
         }
     }

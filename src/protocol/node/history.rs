@@ -181,6 +181,7 @@ impl<S: Store> Node<S> {
                 let adopting = self.telling.adopting.take();
                 out.extend(adopting.map(|call| Output::Reply(call, Reply::AdoptHistory(Ok(founding)))));
             }
+            Effect::Forked(fork) => out.push(Output::Event(Event::HistoryForked(fork))),
             Effect::Apart(node, founding) => {
                 let apart = &mut self.telling.apart;
                 if (apart.len() < MAX_APART || apart.contains_key(&founding.id))
@@ -389,6 +390,7 @@ impl<S: Store> Node<S> {
         HistoryStatus {
             founding: history.founding(),
             apart: self.telling.apart.values().filter(|(_, met)| now.instant < *met + MET).map(|(founding, _)| *founding).collect(),
+            forks: history.forks(&self.membership),
             epoch: history.epoch().clone(),
             coordinator: history.coordinator(),
             slot: history.decided(),

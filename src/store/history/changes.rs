@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, Place};
 use gossip_cdn_protocol::history::epoch::Epoch;
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
@@ -148,6 +149,8 @@ impl Changing {
         if !rows.get(tables::SLOTS, &key)?.is_some_and(|accepted| accepted.value().starts_with(&row)) {
             rows.insert_bytes(tables::SLOTS, &key, row.into());
         }
+        let link = super::link(rows, self.id, slot - 1)?.unwrap_or(Link::START).then(batch);
+        rows.insert(tables::CHAIN, &key, &link.hash.0);
         self.at = Some(Slot { number: slot, batch: batch.clone(), passed: 0 });
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`tables::HISTORIES`] | | [`HistoryState`], as JSON |
 //! | [`tables::SLOTS`] | slot | its batch; then the ballot, if the batch was accepted here before a decision |
+//! | [`tables::CHAIN`] | decided slot | its chained hash |
 //! | [`tables::KEPT`] | name of a message that is not delivered | the message |
 //! | [`tables::PLACES`] | index | time of delivery, slot and number (0 for a causal message); then a causal message itself, or the name of an ordered one and its entry in the slot |
 //! | [`tables::INDEXES`] | name of a message | index |
@@ -52,7 +53,7 @@ pub(crate) struct HistoryState {
     pub(super) founding: Option<Founding>,
     pub(super) promised: Option<Ballot>,
     /// The last slot decided.
-    pub(super) decided: u64,
+    pub(crate) decided: u64,
     /// The epoch in force after that slot.
     pub(super) epoch: Option<Epoch>,
     /// The last slot delivered.
@@ -156,6 +157,13 @@ pub(super) fn accepted_of(row: &[u8]) -> Result<Accepted, Error> {
     let mut rest = Rest(row);
     let batch = read_batch(&mut rest)?;
     Ok(Accepted { batch, ballot: read_ballot(&mut rest)? })
+}
+
+/// The ballot in the row of a slot, if it has one.
+pub(super) fn ballot_of(row: &[u8]) -> Result<Option<Ballot>, Error> {
+    let mut rest = Rest(row);
+    read_batch(&mut rest)?;
+    (!rest.0.is_empty()).then(|| read_ballot(&mut rest)).transpose()
 }
 
 pub(crate) fn read_ballot(rest: &mut Rest<'_>) -> Result<Ballot, Error> {

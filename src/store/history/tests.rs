@@ -224,6 +224,8 @@ fn check(history: Option<History>, model: &MemoryHistory) {
         assert_eq!(history.places(from, limit).unwrap(), model.places(from, limit).unwrap());
     }
     for slot in 0..6 {
+        assert_eq!(link(&history.view, history.id, slot).unwrap(), model.link(slot).unwrap());
+        assert_eq!(history.ballot(slot).unwrap(), model.ballot(slot).unwrap());
         assert_eq!(history.first_index_after(slot).unwrap(), model.first_index_after(slot).unwrap());
     }
     for origin in 1..=ORIGINS {

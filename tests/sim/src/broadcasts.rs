@@ -139,6 +139,7 @@ impl Broadcasts {
             | HistoryAnswer::Versions(_)
             | HistoryAnswer::Holdings(_)
             | HistoryAnswer::Busy
+            | HistoryAnswer::Link(_)
             | HistoryAnswer::Elsewhere(_) => {}
         }
     }

@@ -17,10 +17,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::rc::Rc;
 
+use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::memory::MemoryHistory;
 use gossip_cdn_protocol::history::message::{Message, MessageId};
-use gossip_cdn_protocol::history::ordered::Batch;
+use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
 use gossip_cdn_protocol::io::{RecordChange, TransferId};
 use gossip_cdn_protocol::item::{Item, KeyHash, RecordKey, StateHash};
 use gossip_cdn_protocol::records::first_key;
@@ -388,6 +389,14 @@ impl HistoryStore for View {
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault> {
         self.0.borrow().history.slots(from, limit)
+    }
+
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault> {
+        self.0.borrow().history.link(slot)
+    }
+
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault> {
+        self.0.borrow().history.ballot(slot)
     }
 
     fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault> {

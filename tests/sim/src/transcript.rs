@@ -127,6 +127,7 @@ impl Transcript {
             Event::NoHolder(name) => format!("no holder of {}", hash(*name)),
             Event::Delivered(place) => format!("{} is delivered as {}", self.message(place.id), place.index),
             Event::HistoryJoined(founding) => format!("history of {}", self.node(founding.founder)),
+            Event::HistoryForked(fork) => format!("{} differs in slot {:?}", self.node(fork.node), fork.slot),
             Event::HistoriesApart(id, founding) => format!("{} belongs to a history of {}", self.node(*id), self.node(founding.founder)),
             Event::Silent(id) => format!("no heartbeat of {}", self.node(*id)),
             Event::NotTaken(address, why) => format!("{address} refuses it: {why}"),
@@ -203,6 +204,7 @@ fn ask(ask: &Ask) -> String {
         Ask::UpdateMe(update) => format!("update me beyond slot {} from {}", update.slot, update.from),
         Ask::Seat(slot) => format!("a seat, being at slot {slot}"),
         Ask::Settle(epoch) => format!("settle epoch {epoch}"),
+        Ask::Link(link) => format!("compare slot {}", link.slot),
     }
 }
 
@@ -222,6 +224,7 @@ fn history_answer(answer: &HistoryAnswer) -> String {
         HistoryAnswer::Update(update) => format!("{} pieces", update.pieces.len()),
         HistoryAnswer::Holdings(holdings) => format!("holds slot {} in epoch {}", holdings.slot, holdings.epoch),
         HistoryAnswer::Busy => "busy".into(),
+        HistoryAnswer::Link(link) => link.map_or_else(|| "lacks that slot".into(), |link| format!("has slot {}", link.slot)),
         HistoryAnswer::Elsewhere(_) => "belongs elsewhere".into(),
     }
 }

@@ -379,3 +379,37 @@ fn a_causal_message_follows_an_ordered_one_that_was_answered_just_before_a_crash
     }
     assert!(early > 0, "no client was answered before the delivery was on disk");
 }
+
+#[test]
+fn a_voter_that_tells_two_others_different_batches_is_noticed_also_after_a_restart() {
+    let order = |world: &mut World, count: usize| {
+        for _ in 0..count {
+            world.say(0, Channel::Ordered, None);
+            world.run_for(Duration::from_millis(200));
+        }
+    };
+    for (before, after) in [(0, 0), (5, 0), (6, 17)] {
+        let mut world = voters(3);
+        order(&mut world, before);
+        let slot = world.decided(0) + 1;
+        world.let_deceive(0, Some(2));
+        order(&mut world, 1);
+        world.let_deceive(0, None);
+        order(&mut world, after);
+        for _ in 0..2 {
+            world.run_for(seconds(5));
+            for (host, other, count) in [(1, 2, 1), (2, 1, 2)] {
+                let forks = world.forks(host);
+                let fork = forks.iter().find(|fork| fork.node == world.id(other)).expect("the other one is named");
+                assert_eq!((fork.slot, fork.ballot.map(|ballot| ballot.node), forks.len()), (Some(slot), Some(world.id(0)), count));
+            }
+            for host in [1, 2] {
+                world.crash(host, Unsynced::Keep(0));
+                world.start(host);
+            }
+        }
+        world.crash(2, Unsynced::KeepAll);
+        world.run_for(seconds(30));
+        assert_eq!((world.forks(1), world.failure()), (vec![], None), "the nodes that are left agree");
+    }
+}

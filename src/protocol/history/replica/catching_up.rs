@@ -27,6 +27,7 @@ impl Replica {
     /// An exchange found no difference.
     pub fn on_equal(&mut self, from: NodeId) {
         self.asking.on_equal(from);
+        self.forks.on_equal(from);
     }
 
     /// This node hears from others again, after a silence that is longer than it takes to call a node dead.
@@ -51,12 +52,12 @@ impl Replica {
         self.lately.retain(|_, at| now.since(*at) < LATELY);
         let named = |origin: &NodeId| full || self.lately.contains_key(origin);
         let origins = self.causal.delivered().iter().filter(|(origin, _)| named(origin)).map(|(origin, last)| (*origin, *last)).collect();
-        Known { slot: self.ordered.decided(), origins, full, traces: None }
+        Known { slot: self.ordered.decided(), origins, full, traces: None, link: None }
     }
 
     /// How far this node is, where it is ahead of another one. Where the other one is ahead, this node asks it in turn.
-    pub(super) fn beyond(&mut self, from: NodeId, theirs: &Known, now: Instant) -> Known {
-        let mut ours = self.known(theirs.full, now);
+    pub(super) fn beyond(&mut self, world: &World<'_>, from: NodeId, theirs: &Known) -> Known {
+        let mut ours = self.known(theirs.full, world.now.instant);
         for origin in theirs.origins.keys() {
             if let Some(last) = self.causal.delivered().get(origin) {
                 ours.origins.insert(*origin, *last);
@@ -67,6 +68,7 @@ impl Replica {
         }
         ours.origins.retain(|origin, last| theirs.origins.get(origin).is_none_or(|theirs| theirs < last));
         ours.traces = Some(self.traces(from));
+        ours.link = self.forks.link(ours.slot.min(theirs.slot), world.store);
         ours
     }
 

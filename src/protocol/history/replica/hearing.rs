@@ -62,7 +62,11 @@ impl Replica {
                 messages.into_iter().for_each(|message| _ = self.ordered.on_guest(from, message, world.now.instant));
                 Some(HistoryAnswer::Taken(self.ordered.coordinator()))
             }
-            Ask::Versions(theirs) => Some(HistoryAnswer::Versions(self.beyond(from, &theirs, world.now.instant))),
+            Ask::Versions(theirs) => Some(HistoryAnswer::Versions(self.beyond(world, from, &theirs))),
+            Ask::Link(theirs) => {
+                self.forks.compare(world, from, theirs, out);
+                Some(HistoryAnswer::Link(self.forks.link(theirs.slot, world.store)))
+            }
             Ask::UpdateMe(request) => Some(if self.sending.admit(from, world.network.has_met(from), world.now.instant) {
                 self.ordered.transaction.on_signal(Signal::UpdateMeRequestReceived, world.now.instant);
                 let update = sending::page(&request, world.store)?;
@@ -109,7 +113,12 @@ impl Replica {
             (Asked::Step, Some(HistoryAnswer::Vote(vote))) => {
                 self.with_ordered(world, out, |ordered, now, ready, out| ordered.on_vote(now, from, vote, ready, out));
             }
-            (Asked::Versions(session), Some(HistoryAnswer::Versions(known))) => self.asking.on_versions(session, from, Some(known)),
+            (Asked::Versions(session), Some(HistoryAnswer::Versions(known))) => {
+                if let Some(link) = known.link {
+                    self.on_first_link(world, from, link, out);
+                }
+                self.asking.on_versions(session, from, Some(known));
+            }
             (Asked::Versions(session), _) => self.asking.on_versions(session, from, None),
             (Asked::Page(session), Some(HistoryAnswer::Update(update))) => {
                 let news = update.pieces.into_iter().map(|piece| self.on_piece(world, piece, out)).filter(|moved| *moved).count();
@@ -135,7 +144,8 @@ impl Replica {
                 // A node that is busy, perhaps because its disk is full, is no better than one that is gone.
                 self.ordered.on_handed_over(world.now.instant, from, answer.is_some_and(|answer| answer != HistoryAnswer::Busy));
             }
-            (Asked::Step | Asked::Holdings(_), _) => {}
+            (Asked::Link(span), Some(HistoryAnswer::Link(Some(link)))) => self.on_next_link(world, from, link, span, out),
+            (Asked::Step | Asked::Holdings(_) | Asked::Link(_), _) => {}
         }
         self.advance(world, out);
     }

@@ -19,7 +19,7 @@ impl Replica {
     /// The harmless part of a reader's call; `None` if it has none. `is_its` says whether a node has the reader's owner.
     pub(crate) fn call_of_reader(&self, ask: Ask, is_its: impl Fn(NodeId) -> bool) -> Option<Ask> {
         match ask {
-            Ask::UpdateMe(_) => Some(ask),
+            Ask::UpdateMe(_) | Ask::Link(_) => Some(ask),
             Ask::Versions(known) => Some(Ask::Versions(self.no_farther(known))),
             Ask::Tell(letter) => Some(Ask::Tell(Letter { tell: self.only_lacks(letter.tell), ..Letter::default() })),
             Ask::HandOver(messages) => Some(Ask::HandOver(self.orderable(messages, is_its))),

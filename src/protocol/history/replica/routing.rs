@@ -108,7 +108,10 @@ impl Replica {
                 ordered::OrderedEffect::Ask(voter, step) => self.ask(voter, Ask::Step(step), Asked::Step, out),
                 ordered::OrderedEffect::Answer(call, vote) => out.push(Effect::Answer(call, HistoryAnswer::Vote(vote))),
                 ordered::OrderedEffect::Behind(node, _) => self.asking.on_ahead(node),
-                ordered::OrderedEffect::Reached(slot, batch) => self.delivery.on_decided(slot, batch),
+                ordered::OrderedEffect::Reached(slot, batch) => {
+                    self.forks.on_decided(&batch);
+                    self.delivery.on_decided(slot, batch);
+                }
                 ordered::OrderedEffect::Decided(slot, batch) => self.on_decided(world, slot, &batch, out),
                 ordered::OrderedEffect::HandOver(node, messages) => self.ask(node, Ask::HandOver(messages), Asked::HandOver, out),
             }
@@ -117,6 +120,7 @@ impl Replica {
 
     /// The decision of a slot is durable here.
     pub(super) fn on_decided(&mut self, world: &mut World<'_>, slot: u64, batch: &Batch, out: &mut Vec<Effect>) {
+        self.forks.on_durable(slot);
         if self.ordered.is_coordinator() {
             for peer in world.network.few(FAN_OUT, world.rng).into_iter().filter(|peer| !self.causal.epoch().voters.contains(peer)) {
                 self.letters.decided(peer, slot, batch);

@@ -86,6 +86,7 @@ impl Ask {
                 see(Part::Number(*from))?;
                 each_origin(origins, see)
             }
+            Self::Link(link) => see(Part::Number(link.slot)),
             Self::Seat(number) | Self::Settle(number) => see(Part::Number(*number)),
         }
     }
@@ -131,6 +132,7 @@ impl HistoryAnswer {
                 each_origin(delivered, see)?;
                 each_name(kept, MAX_PENDING, see)
             }
+            Self::Link(link) => link.iter().try_for_each(|link| see(Part::Number(link.slot))),
             Self::Vote(Vote::Behind | Vote::Taken) | Self::Taken(_) | Self::Busy | Self::Elsewhere(_) => Ok(()),
         }
     }
@@ -151,6 +153,7 @@ fn each_told<E>(tell: &Tell, see: See<'_, E>) -> Result<(), E> {
 
 fn each_known<E>(known: &Known, see: See<'_, E>) -> Result<(), E> {
     see(Part::Number(known.slot))?;
+    known.link.iter().try_for_each(|link| see(Part::Number(link.slot)))?;
     known.traces.iter().try_for_each(|traces| see(Part::Traces(traces)))?;
     each_origin(&known.origins, see)
 }

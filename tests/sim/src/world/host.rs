@@ -97,6 +97,8 @@ pub(super) struct Host {
     pub(super) full: bool,
     /// It lies in its own name.
     pub(super) slanders: bool,
+    /// The node to which it proposes other batches than to the rest.
+    pub(super) deceives: Option<NodeId>,
     /// It will be killed while its next record waits for the disk.
     pub(super) doomed: bool,
     /// It will start under another address next time.
@@ -155,6 +157,7 @@ impl Host {
             slow: false,
             full: false,
             slanders: false,
+            deceives: None,
             doomed: false,
             moves: false,
             leaving: false,

@@ -85,6 +85,7 @@ impl World {
                 HistoryAnswer::Vote(_)
                 | HistoryAnswer::Taken(_)
                 | HistoryAnswer::Holdings(_)
+                | HistoryAnswer::Link(_)
                 | HistoryAnswer::Busy
                 | HistoryAnswer::Elsewhere(_) => return,
             },

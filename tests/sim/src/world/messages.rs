@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::memory::MemoryHistory;
-use gossip_cdn_protocol::history::message::Channel;
-use gossip_cdn_protocol::io::{ClientCall, Say};
+use gossip_cdn_protocol::history::message::{Body, Channel, Message};
+use gossip_cdn_protocol::history::ordered::{Batch, Entry, Step};
+use gossip_cdn_protocol::history::talk::Ask;
+use gossip_cdn_protocol::io::{ClientCall, Say, Target};
+use gossip_cdn_protocol::wire::Request;
 use gossip_cdn_protocol::{Command, Input, NodeId};
 use rand::RngExt;
 
@@ -45,6 +49,34 @@ impl World {
         }
         self.input(host, Input::Command(call, Command::Say(Say { channel, media_type: "text/plain".into(), body, wait })));
         Some(call)
+    }
+
+    /// From now on a host proposes other batches to the victim than to the rest, or to nobody. No rule of the history
+    /// holds after that.
+    pub fn let_deceive(&mut self, host: usize, victim: Option<usize>) {
+        self.hosts[host].deceives = victim.map(|victim| self.hosts[victim].id);
+        self.careless = true;
+    }
+
+    /// Changes the messages in a batch that a host proposes to its victim.
+    pub(super) fn equivocate(&self, host: usize, target: &Target, request: &mut Request) {
+        if self.hosts[host].deceives.is_some_and(|victim| target.id == Some(victim))
+            && let Request::History(call) = request
+            && let Ask::Step(Step::Update { batch, .. }) = &mut call.ask
+        {
+            let forged = |message: &Message| Entry::Message(Message { body: Body::Text("forged".into()), ..message.clone() });
+            *batch = Batch::of(batch.messages().map(forged).collect());
+        }
+    }
+
+    /// The forks that a host reports.
+    pub fn forks(&self, host: usize) -> Vec<Fork> {
+        self.hosts[host].core.as_ref().map(|core| core.history().forks(core.membership())).unwrap_or_default()
+    }
+
+    /// The last slot decided at a host.
+    pub fn decided(&self, host: usize) -> u64 {
+        self.hosts[host].core.as_ref().map_or(0, |core| core.history().decided())
     }
 
     /// From now on, follows how causal messages get around.

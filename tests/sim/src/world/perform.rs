@@ -93,6 +93,7 @@ impl World {
                     broadcasts.on_delivered(self.hosts[number].id, place.id, self.now);
                 }
             }
+            Noted::HistoryForked(fork) => self.require_of_history(Err(format!("n{number} reports {fork:?}, but all voters are honest"))),
             Noted::HistoryJoined(_)
             | Noted::HistoriesApart(..)
             | Noted::Conflict(_)
@@ -321,6 +322,7 @@ impl World {
         let (to, kind) = (self.addresses.get(&target.address).copied(), request.body.kind());
         let attacks = to.is_some_and(|to| self.attacks(number, to));
         self.lie_in_request(number, attacks, &mut request.body);
+        self.equivocate(number, target, &mut request.body);
         let written = !self.is_sample() || wire::request_survives(&request);
         self.checker.require(written, || format!("n{number} sends a request that does not survive the wire: {request:?}"));
         if attacks {

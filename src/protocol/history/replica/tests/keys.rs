@@ -161,7 +161,7 @@ fn what_a_disk_that_was_put_back_forgot_is_shown_by_the_answers_of_others() {
         let now = net.now;
         let begun = Replica::new(id(2), MAX_VOTERS, disk, now).expect("opens");
         let answer = |net: &mut Net, place: usize| {
-            let known = net.with(place, |replica, _, _| replica.beyond(id(2), &Default::default(), now)).expect("it runs");
+            let known = net.with(place, |replica, world, _| replica.beyond(world, id(2), &Default::default())).expect("it runs");
             begun.contradicted_by_answer(&HistoryAnswer::Versions(known)).is_some()
         };
         asked.iter().map(|place| answer(net, *place)).collect()

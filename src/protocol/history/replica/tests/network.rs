@@ -196,6 +196,7 @@ impl Net {
                 let found = self.hosts[from].disk.0.place(place.id).expect("reads");
                 assert_eq!(found, Some(place), "delivered is durable");
             }
+            Effect::Forked(fork) => panic!("honest nodes report {fork:?}"),
             Effect::Joined(_) | Effect::Apart(..) | Effect::Renamed(_) => {}
         }
     }
