@@ -39,6 +39,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
 
 pub use self::demo::{RunningDemo, run_demo};
+use crate::acme::{Renewed, Renewer};
 use crate::clock::{self, Clock};
 use crate::config::NodeConfig;
 use crate::driver::{self, Driver, Handle};
@@ -242,7 +243,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let advertised = advertised(&config, address).await?;
     // Open the network before the data folder, so that a failed start leaves the folder unchanged.
     let lan = config.lan.map(|lan| open_lan(lan, address, &advertised)).transpose()?;
-    let (store, writer) = open(&config, address).await?;
+    let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
+    let (store, writer) = open(&config, dir.clone()).await?;
     check_papers(&config, &store.identity())?;
     if let Some(exposure) = config.exposure(store.identity().papers.is_some()) {
         tracing::warn!(%address, "{exposure}");
@@ -268,7 +270,12 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let tasks = TaskTracker::new();
-    let (server, streams) = serve(&config, (listener, certificate), &advertised, (&store, scrub), &handle, &tasks, health)?;
+    let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
+    let tls = tls(own_key(&store).server(), certificate, renewed);
+    let (server, streams) = serve(&config, (listener, tls), &advertised, (&store, scrub), &handle, &tasks, health)?;
+    if let Some(renewer) = renewer {
+        spawn_on(&arbiters[0].handle(), move || renewer.run());
+    }
     tracing::info!(node = %id, %address, %advertised, open_files, "serving");
     Ok(RunningNode { id, address, server, streams, driver: handle, ended, tasks, arbiters, store, writer })
 }
@@ -279,8 +286,7 @@ fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> R
     segment.and_then(Lan::open).map_err(|error| StartError::Lan(address, error))
 }
 
-async fn open(config: &NodeConfig, address: SocketAddr) -> Result<(Store, Writer), StartError> {
-    let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
+async fn open(config: &NodeConfig, dir: PathBuf) -> Result<(Store, Writer), StartError> {
     if !dir.exists() {
         // An unmounted disk looks the same.
         tracing::info!(dir = %dir.display(), "there was no data folder: this is a new node");
@@ -379,7 +385,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
 
 fn serve(
     config: &NodeConfig,
-    (listener, certificate): (TcpListener, Option<Certificate>),
+    (listener, tls): (TcpListener, serve::ChooseTls),
     advertised: &str,
     (store, scrub): (&Store, Scrub),
     driver: &Handle,
@@ -396,13 +402,13 @@ fn serve(
     let streams = context.streams.clone();
     let public = http::configure(context);
     let public_host = config.public_url.as_deref().and_then(host_of);
-    let hosts = Hosts::new(config.hosts.iter().cloned().chain(host_of(advertised)).chain(public_host));
+    let certified_host = config.acme.as_ref().map(|acme| acme.name.clone());
+    let hosts = Hosts::new(config.hosts.iter().cloned().chain(host_of(advertised)).chain(public_host).chain(certified_host));
     let origins = Origins::new(config.allow_origin.iter().chain(&config.public_url).cloned());
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.ailment()));
     let own = own_key(store);
-    let tls = tls(own.server(), certificate);
     let app = move || {
         let peers = Data::clone(&peers);
         App::new()
@@ -431,11 +437,12 @@ fn serve(
 
 /// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes offer
 /// to take a key in place of a certificate.
-fn tls(for_nodes: ServerConfig, certificate: Option<Certificate>) -> serve::ChooseTls {
+fn tls(for_nodes: ServerConfig, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
     let for_nodes = Arc::new(for_nodes);
     Arc::new(move |hello: &ClientHello<'_>| {
         let is_node = hello.server_cert_types().is_some_and(|types| types.contains(&CertificateType::RawPublicKey));
-        certificate.as_ref().filter(|_| !is_node).map_or_else(|| Arc::clone(&for_nodes), Certificate::config)
+        let for_client = || certificate.as_ref().map(Certificate::config).or_else(|| renewed.as_ref()?.config(hello));
+        (!is_node).then(for_client).flatten().unwrap_or_else(|| Arc::clone(&for_nodes))
     })
 }
 

@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `cli/address.rs` | how nodes and blobs are named |
-//! | `cli/client.rs`, `cli/trust.rs` | HTTP to a node; TLS to a node behind a proxy |
+//! | `cli/client.rs` | HTTP to a node, plain or by TLS |
 //! | `cli/put.rs`, `cli/get.rs` | uploads and downloads |
 //! | `cli/list.rs`, `cli/network.rs`, `cli/doctor.rs` | lists of blobs; members; what is wrong |
 //! | `cli/owners.rs` | inviting and expelling |
@@ -25,7 +25,6 @@ mod owners;
 mod put;
 mod screen;
 mod scrub;
-mod trust;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;

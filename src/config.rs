@@ -23,8 +23,10 @@ use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
+use rustls::pki_types::DnsName;
 use serde::{Deserialize, Deserializer};
 
+use crate::acme::{self, AcmeSettings};
 use crate::http::{
     self,
     patience::{CLIENT_IDLE, CLIENT_RATE, Patience},
@@ -106,6 +108,13 @@ pub struct NodeArgs {
     /// Key of that certificate, as PEM
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_KEY")]
     tls_key: Option<PathBuf>,
+    /// Get a certificate for this host name and renew it; port 443 of the name must lead to this node. This accepts the
+    /// authority's terms of service
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME")]
+    tls_name: Option<String>,
+    /// ACME directory of the authority for --tls-name [default: that of Let's Encrypt]
+    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ACME_DIRECTORY")]
+    acme_directory: Option<String>,
     /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_CLUSTER")]
     cluster: Option<String>,
@@ -223,8 +232,10 @@ pub struct NodeConfig {
     pub advertise: Option<String>,
     /// The public base URL of this node, if it has a fixed one.
     pub public_url: Option<String>,
-    /// The files of the certificate for clients, and of its key; without them, clients speak plain HTTP only.
+    /// The files of the certificate for clients, and of its key.
     pub certificate: Option<(PathBuf, PathBuf)>,
+    /// The certificate that the node gets by itself instead. Without either, clients speak plain HTTP only.
+    pub acme: Option<AcmeSettings>,
     /// The cluster.
     pub cluster: String,
     /// The group or broadcast address of heartbeats on the local network; none are exchanged if `None`.
@@ -304,6 +315,7 @@ impl NodeConfig {
                 (None, None) => None,
                 _ => return Err(ConfigError("--tls-cert and --tls-key belong together: give both, or neither".into())),
             },
+            acme: acme_settings(flags.tls_name.or(file.tls_name), flags.acme_directory.or(file.acme_directory))?,
             cluster: cluster.unwrap_or_else(|| CLUSTER.into()),
             lan,
             found: flags.found || file.found || closed,
@@ -343,6 +355,9 @@ impl NodeConfig {
             return Err(ConfigError("--data is empty: name a folder".into()));
         }
         check_names(&self.cluster, &self.hosts)?;
+        if self.certificate.is_some() && self.acme.is_some() {
+            return Err(ConfigError("--tls-name gets a certificate, and --tls-cert names one: leave one of them out".into()));
+        }
         if self.closed && self.join.is_some() {
             return Err(ConfigError("--closed founds a network, and --join joins one: leave one of them out".into()));
         }
@@ -510,6 +525,21 @@ fn invitation(given: &str) -> Result<Invitation, ConfigError> {
     text.parse().map_err(|fault| ConfigError(format!("--join: {fault}")))
 }
 
+/// The certificate that the node is to get by itself.
+fn acme_settings(name: Option<String>, directory: Option<String>) -> Result<Option<AcmeSettings>, ConfigError> {
+    let Some(name) = name else {
+        return directory.map_or(Ok(None), |_| Err(ConfigError("--acme-directory needs --tls-name: give both, or neither".into())));
+    };
+    if DnsName::try_from(name.as_str()).is_err() {
+        return Err(ConfigError(format!("--tls-name {name:?} is not the name of a host: write one such as cdn.example.org")));
+    }
+    let directory = directory.unwrap_or_else(|| acme::DIRECTORY.into());
+    if !directory.parse::<awc::http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
+        return Err(ConfigError(format!("--acme-directory {directory:?} is not an https:// URL: write one such as {}", acme::DIRECTORY)));
+    }
+    Ok(Some(AcmeSettings { name: name.trim_end_matches('.').to_ascii_lowercase(), directory }))
+}
+
 /// Checks the name of the cluster and those of hosts.
 fn check_names(cluster: &str, hosts: &[String]) -> Result<(), ConfigError> {
     if cluster.is_empty() || cluster.len() > CLUSTER_MOST || cluster.chars().any(char::is_control) {
@@ -636,6 +666,18 @@ mod tests {
         {
             let name = format!("GOSSIP_CDN_{}", argument.get_id().as_str().to_uppercase());
             assert_eq!(argument.get_env().and_then(|name| name.to_str()), Some(name.as_str()));
+        }
+    }
+
+    #[test]
+    fn a_certificate_is_ordered_for_a_host_name_and_by_https() {
+        let settings = AcmeSettings { name: "cdn.example.org".into(), directory: acme::DIRECTORY.into() };
+        assert_eq!(with_file("tls_name = \"CDN.example.org.\"", "").unwrap().acme, Some(settings));
+        for bad in ["10.0.0.1", "*.example.org", "../a", "a.example:443", "a.example --tls-cert c --tls-key k"] {
+            assert!(resolve(&format!("--tls-name {bad}")).unwrap_err().contains("--tls-name"), "{bad}");
+        }
+        for bad in ["https://a.example/dir", "http://a.example/dir --tls-name a.example"] {
+            assert!(resolve(&format!("--acme-directory {bad}")).unwrap_err().contains("--acme-directory"), "{bad}");
         }
     }
 

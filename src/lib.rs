@@ -14,6 +14,7 @@
 //! | [`blobs`] | the blob operations that every API shares: put, delete, restore, open |
 //! | [`http`] | the API for browsers and clients |
 //! | [`gossip`] | the API for other nodes |
+//! | [`acme`] | gets and renews the certificate for clients |
 //! | `src/web` | the page's modules, style and picture, embedded in node and bootstrap node |
 //! | `gossip_cdn_shell` (`src/shell`) | what node and bootstrap node share |
 //!
@@ -39,6 +40,7 @@
 //! `driver` → the core, `peers`, `store`; `peers` → `store`. Control goes through the core; payload bytes do not. The
 //! proposals say why.
 
+pub mod acme;
 pub mod app;
 pub mod blobs;
 pub mod cli;

@@ -14,6 +14,7 @@ use awc::http::{Method, StatusCode, header};
 use awc::{ClientRequest, ClientResponse, SendClientRequest};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use gossip_cdn_shell::tls;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -21,7 +22,6 @@ use serde_json::Value;
 use super::address::{BlobRef, NodeUrl};
 use super::fault::CommandFault;
 use super::screen::printable;
-use super::trust;
 
 /// How long connecting may take.
 const CONNECT: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(node: NodeUrl, token: Option<String>) -> Self {
-        let connector = awc::Connector::new().timeout(CONNECT).conn_keep_alive(KEEP_ALIVE).rustls_0_23(trust::of_this_machine());
+        let connector = awc::Connector::new().timeout(CONNECT).conn_keep_alive(KEEP_ALIVE).rustls_0_23(tls::trusted_here());
         let http = awc::Client::builder()
             .connector(connector)
             .disable_timeout()

@@ -11,8 +11,12 @@ use std::time::SystemTime;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::tls::provider;
+
+/// The name of HTTP/1.1 in a TLS handshake.
+pub const HTTP: &[u8] = b"http/1.1";
 
 /// A certificate and its key in files.
 #[derive(Debug)]
@@ -61,9 +65,14 @@ fn read(chain: &Path, key: &Path) -> io::Result<Arc<ServerConfig>> {
     let certificates =
         CertificateDer::pem_file_iter(chain).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(|why| bad(chain, &why))?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| bad(key, &why))?;
+    Ok(showing(CertifiedKey::from_der(certificates, secret, &provider()).map_err(|why| bad(chain, &why))?, HTTP))
+}
+
+/// The settings of a server that shows that certificate, and speaks that protocol (RFC 7301).
+pub fn showing(certified: CertifiedKey, protocol: &[u8]) -> Arc<ServerConfig> {
     let versions = ServerConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions();
-    let config = versions.expect("ring knows these versions").with_no_client_auth().with_single_cert(certificates, secret);
-    let mut config = config.map_err(|why| bad(chain, &why))?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    let anybody = versions.expect("ring knows these versions").with_no_client_auth();
+    let mut config = anybody.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    config.alpn_protocols = vec![protocol.to_vec()];
+    Arc::new(config)
 }

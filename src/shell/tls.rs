@@ -17,7 +17,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme,
+};
 
 use crate::stream::Stream;
 
@@ -198,6 +200,18 @@ pub fn provider() -> CryptoProvider {
     #[expect(deprecated, reason = "the other provider is a large C library; it adds post-quantum key exchange, on which no server insists")]
     let provider = ring::default_provider();
     CryptoProvider { kx_groups, ..provider }
+}
+
+/// The settings for calls to servers with certificates. They trust the authorities that this machine trusts, or only
+/// those in the file that `SSL_CERT_FILE` names.
+pub fn trusted_here() -> Arc<ClientConfig> {
+    let mut authorities = RootCertStore::empty();
+    // Without any, connections fail with an error that says so, and nodes without TLS can still be reached.
+    authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let versions = ClientConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions();
+    let mut config = versions.expect("ring knows these versions").with_root_certificates(authorities).with_no_client_auth();
+    config.alpn_protocols = vec![crate::certificate::HTTP.to_vec()];
+    Arc::new(config)
 }
 
 /// The key that one end has shown.

@@ -7,6 +7,7 @@
 //! DIR/journal        what store.redb does not have durably yet
 //! DIR/payloads/ab/   large payloads, by the first byte of the hash: <hash>, and its tree <hash>.obao if longer than 1 MiB
 //! DIR/partial/       large payloads of which some bytes are here: <hash>.<size>.<n> and its tree beside it
+//! DIR/acme/          certificates that the node got by itself, with their keys; the store does not touch them
 //! DIR/tmp/           uploads under way; emptied at start
 //! ```
 //!

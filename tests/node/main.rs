@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "a test measures time and makes threads of its own")]
 
+mod acme;
 mod bad_input;
 mod cli;
 mod cli_messages;

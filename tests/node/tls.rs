@@ -19,7 +19,7 @@ pub fn certify(certificate: &Path, key: &Path) {
 }
 
 /// What curl prints if it trusts only that certificate; `None` if it fails.
-fn curl(certificate: &Path, arguments: &[&str]) -> Option<String> {
+pub fn curl(certificate: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new("curl").args(["--silent", "--show-error", "--cacert"]).arg(certificate).args(arguments).output().unwrap();
     output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
 }

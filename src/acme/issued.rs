@@ -1,0 +1,84 @@
+//! The two certificates of ACME: the one that an authority has issued, and the one that proves the name to it.
+
+use std::io;
+use std::sync::Arc;
+
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_shell::certificate::{HTTP, showing};
+use gossip_cdn_shell::tls::provider;
+use rcgen::{CertificateParams, CustomExtension, KeyPair};
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use yasna::tags::TAG_UTCTIME;
+use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader};
+
+/// A certificate of an authority, with its key.
+#[derive(Debug)]
+pub(super) struct Issued {
+    pub(super) config: Arc<ServerConfig>,
+    /// When to renew it.
+    pub(super) due: WallTime,
+    /// When it ends.
+    pub(super) until: WallTime,
+}
+
+impl Issued {
+    /// Reads a key and a chain of certificates.
+    pub(super) fn read(pem: &[u8]) -> io::Result<Self> {
+        let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(io::Error::other)?;
+        let key = PrivateKeyDer::from_pem_slice(pem).map_err(io::Error::other)?;
+        let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(io::Error::other)?;
+        let (from, until) = validity(certified.end_entity_cert().map_err(io::Error::other)?).map_err(io::Error::other)?;
+        Ok(Self { config: showing(certified, HTTP), due: WallTime(until.0 - until.0.saturating_sub(from.0) / 3), until })
+    }
+}
+
+/// How to answer an authority that checks the name. `digest` is the SHA-256 of the key authorization.
+pub(super) fn proof(name: &str, digest: &[u8]) -> io::Result<Arc<ServerConfig>> {
+    let key = KeyPair::generate().map_err(io::Error::other)?;
+    let mut wanted = CertificateParams::new([name.to_owned()]).map_err(io::Error::other)?;
+    wanted.custom_extensions.push(CustomExtension::new_acme_identifier(digest));
+    let certificate = wanted.self_signed(&key).map_err(io::Error::other)?;
+    // `CertifiedKey::from_der` would read the certificate, and refuse its critical extension.
+    let key = provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).map_err(io::Error::other)?;
+    Ok(showing(CertifiedKey::new(vec![certificate.into()], key), super::CHALLENGE))
+}
+
+/// When a certificate begins and ends: the fifth field of its first field (RFC 5280 section 4.1).
+fn validity(certificate: &[u8]) -> ASN1Result<(WallTime, WallTime)> {
+    let validity = field(&field(certificate, 0)?, 4)?;
+    yasna::parse_der(&validity, |reader| reader.read_sequence(|both| Ok((time(both.next())?, time(both.next())?))))
+}
+
+fn field(sequence: &[u8], index: usize) -> ASN1Result<Vec<u8>> {
+    let fields = yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|field| field.read_der()))?;
+    fields.into_iter().nth(index).ok_or(ASN1Error::new(ASN1ErrorKind::Eof))
+}
+
+fn time(reader: BERReader<'_, '_>) -> ASN1Result<WallTime> {
+    let is_short = reader.lookahead_tag()? == TAG_UTCTIME;
+    let time = if is_short { *reader.read_utctime()?.datetime() } else { *reader.read_generalized_time()?.datetime() };
+    Ok(WallTime(u64::try_from(time.unix_timestamp()).unwrap_or(0) * 1000))
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_shell::map::rfc3339;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_due_after_two_thirds_of_its_life_and_needs_its_own_key() {
+        let (key, mut wanted) = (KeyPair::generate().unwrap(), CertificateParams::new(["a.example".to_owned()]).unwrap());
+        // Times are written in another form from 2050 on.
+        (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(2049, 12, 1), rcgen::date_time_ymd(2050, 3, 1));
+        let certificate = wanted.self_signed(&key).unwrap().pem();
+        let issued = Issued::read((key.serialize_pem() + &certificate).as_bytes()).unwrap();
+        assert!(rfc3339(issued.due).starts_with("2050-01-30T00:00") && rfc3339(issued.until).starts_with("2050-03-01T00:00"));
+        for bad in [KeyPair::generate().unwrap().serialize_pem() + &certificate, key.serialize_pem(), certificate] {
+            assert!(Issued::read(bad.as_bytes()).is_err());
+        }
+    }
+}
