@@ -23,6 +23,7 @@ use actix_web::App;
 use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
+use futures_util::future::join_all;
 use gossip_cdn_protocol::admission::{Entry, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
 use gossip_cdn_shell::certificate::Certificate;
@@ -46,7 +47,7 @@ use crate::driver::{self, Driver, Handle};
 use crate::gossip::{self, PeerContext};
 use crate::http;
 use crate::peers::lan::{Lan, Segment};
-use crate::peers::{Peers, Transfers, host_of, own_key};
+use crate::peers::{Peers, Transfers, host_of, own_key, public_invitation};
 
 /// How long requests in flight may take after a stop was requested.
 const DRAIN: Duration = Duration::from_secs(10);
@@ -297,17 +298,24 @@ async fn open(config: &NodeConfig, dir: PathBuf) -> Result<(Store, Writer), Star
         reserve: config.reserve,
         fresh_key: clock::entropy()?,
         new_key: config.new_key,
-        entry: entry(config)?,
+        entry: entry(config, Store::is_new(&dir)).await?,
     };
     let opening = spawn_blocking(move || Store::open(&dir, options));
     Ok(opening.await.map_err(std::io::Error::other)??)
 }
 
-/// How the node comes into a closed network, if it is to.
-fn entry(config: &NodeConfig) -> std::io::Result<Option<Entry>> {
-    let invited = config.invitation().cloned().map(Entry::Invited);
-    let founded = || config.closed.then(|| clock::entropy().map(|secret| Entry::Found(OwnerKey::of_founder(secret)))).transpose();
-    invited.map_or_else(founded, |invited| Ok(Some(invited)))
+/// How the node comes into a closed network, if at all. Only a new node takes a public invitation, so a bootstrap node
+/// cannot move a node with data into another network.
+async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Entry>, StartError> {
+    if config.closed {
+        return Ok(Some(Entry::Found(OwnerKey::of_founder(clock::entropy()?))));
+    }
+    if config.join.is_some() || !is_new {
+        return Ok(config.invitation().cloned().map(Entry::Invited));
+    }
+    let answers = join_all(config.bootstrap.iter().map(|address| public_invitation(address))).await;
+    let best = answers.into_iter().flatten().min_by_key(Result::is_err);
+    Ok(best.transpose().map_err(StartError::Config)?.map(Entry::Invited))
 }
 
 /// Refuses an invitation that cannot be read, unless the node has joined already, and warns if the node needs a new one.

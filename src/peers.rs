@@ -27,6 +27,7 @@ use awc::http::{StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::admission::Invitation;
 use gossip_cdn_protocol::io::{CallFault, Target};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, MAX_BODY, Request, SMALL_CALL, VERSION};
 use gossip_cdn_shell::problem;
@@ -94,6 +95,19 @@ impl Peers {
         let answer = send(self.nodes.get(url), Bytes::new(), patience, MAX_STATUS).await.ok()?;
         (answer.status == StatusCode::OK).then_some(answer.body)
     }
+}
+
+/// The public invitation of the bootstrap node at `address`; `None` if it has none, or does not answer soon. The error
+/// says why it hands its invitation out no more.
+pub async fn public_invitation(address: &str) -> Option<Result<Invitation, String>> {
+    let request = built(Connector::new()).get(format!("{address}/invitation")).force_close();
+    let Answered { status, content_type, body } = send(request, Bytes::new(), CONNECT_TIMEOUT, MAX_BODY).await.ok()?;
+    if let CallFault::Refused(why) = fault_of(status, content_type.as_ref(), &body) {
+        return Some(Err(format!("--bootstrap {address} answers {why}")));
+    }
+    let invitation = str::from_utf8(&body).ok()?.trim().parse().ok()?;
+    tracing::info!(address, "the bootstrap node has a public invitation");
+    Some(Ok(invitation))
 }
 
 /// Posts a message and returns the body of a 200. Sending, waiting and reading take at most `patience` together.
@@ -182,7 +196,7 @@ fn json(body: &impl Serialize) -> Result<Bytes, CallFault> {
 }
 
 /// The problems with which a node or a bootstrap node refuses a message, without the common start of their types.
-const REFUSALS: [&str; 10] = [
+const REFUSALS: [&str; 11] = [
     "not-admitted",
     "other-cluster",
     "unknown-version",
@@ -194,6 +208,7 @@ const REFUSALS: [&str; 10] = [
     "cluster",
     "version",
     "media-type",
+    "invitation-ended",
 ];
 
 /// The fault that an answer with another status than 200 means.

@@ -9,6 +9,7 @@
 //! | [`registry`] | the members of the network, as a plain value |
 //! | [`disk`] | the registry on disk |
 //! | [`network`] | both together, shared by all requests |
+//! | [`invitation`] | the public invitation to a closed network, if there is one |
 //! | [`routes`], [`views`], [`events`], [`page`], [`metrics`] | HTTP: the routes, their JSON, the change events, the page, the counters |
 //!
 //! Proposal 0006 gives the reasons for this design.
@@ -33,12 +34,14 @@ use utoipa::openapi::{Info, OpenApi, OpenApiBuilder};
 use utoipa_actix_web::AppExt;
 
 use crate::disk::{Disk, OpenError};
+use crate::invitation::PublicInvitation;
 use crate::metrics::Metrics;
 use crate::network::Network;
 use crate::routes::Context;
 
 pub mod disk;
 pub mod events;
+pub mod invitation;
 pub mod metrics;
 pub mod network;
 pub mod page;
@@ -68,12 +71,16 @@ pub struct Config {
     /// Host name that clients may use for it, besides IP addresses and localhost; may be repeated
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
+    /// File with an invitation to a closed network (see `gossip-cdn invite`): hand it to whoever asks, so that anybody
+    /// can join with --bootstrap alone
+    #[arg(long, value_name = "FILE", value_parser = PublicInvitation::read)]
+    pub open: Option<PublicInvitation>,
 }
 
 impl Config {
     /// The defaults.
     pub fn new(listen: SocketAddr, data: impl Into<PathBuf>) -> Self {
-        Self { listen, data: data.into(), cluster: "gossip-cdn".to_owned(), hosts: Vec::new() }
+        Self { listen, data: data.into(), cluster: "gossip-cdn".to_owned(), hosts: Vec::new(), open: None }
     }
 }
 
@@ -143,7 +150,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
     let (disk, found) = opened.map_err(|why| StartError::Registry(config.data, why))?;
     let network = Arc::new(Network::new(config.cluster, Clock::new(), disk, found, clock::entropy()?));
     let streams = Streams::default();
-    let context = Context { network: Arc::clone(&network), metrics: Metrics::default(), streams: streams.clone() };
+    let context = Context { network: Arc::clone(&network), metrics: Metrics::default(), streams: streams.clone(), open: config.open };
     let guards = Data::new(Guards { hosts: Hosts::new(config.hosts), origins: Origins::default() });
 
     let app = move || {

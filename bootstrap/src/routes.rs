@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use crate::events::Change;
+use crate::invitation::PublicInvitation;
 use crate::metrics::Metrics;
 use crate::network::Network;
 use crate::page;
@@ -39,6 +40,8 @@ pub struct Context {
     pub metrics: Metrics,
     /// The open streams of events.
     pub streams: Streams,
+    /// The invitation to hand out, if there is one.
+    pub open: Option<PublicInvitation>,
 }
 
 /// Mounts all routes.
@@ -51,6 +54,7 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
             .app_data(Data::new(service::Ready::new(move || network.ready())))
             .app_data(PayloadConfig::new(MAX_BODY))
             .service(join)
+            .service(invitation)
             .service(members)
             .service(network_map)
             .service(events)
@@ -74,6 +78,7 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
     responses(
         (status = 200, description = "Envelope of a list of at most 256 members, and whether the node is to found the message history", body = Object, content_type = "application/json"),
         (status = 400, description = "Malformed", content_type = "application/problem+json"),
+        (status = 403, description = "The network has a public invitation, and the node has no admission", content_type = "application/problem+json"),
         (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json"),
         (status = 413, description = "Too large", content_type = "application/problem+json"),
         (status = 415, description = "Not JSON", content_type = "application/problem+json"),
@@ -89,6 +94,7 @@ pub async fn join(request: HttpRequest, body: Payload, context: Data<Context>) -
     // The sender gives its call up after that time.
     let body = timeout(SMALL_CALL, Bytes::from_request(&request, &mut body.into_inner())).await.map_err(|_| refused(stalled()))?;
     let join = read_join(&request, body, &context.network).map_err(refused)?;
+    let join = if let Some(open) = &context.open { open.admit(join).map_err(refused)? } else { join };
     let (id, address, incarnation) = (join.member.id, join.member.address.clone(), join.member.incarnation);
     let (taken, mut answer) = context.network.join(join);
     context.metrics.joined(taken);
@@ -157,6 +163,17 @@ fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
     }
     let found = claim.exchanged.len();
     if found > MAX_EXCHANGED { Err(format!("it has {found} exchanges, but at most {MAX_EXCHANGED} are allowed")) } else { Ok(()) }
+}
+
+/// The public invitation to the network, for `gossip-cdn node --join`. A new node asks for it by itself.
+#[utoipa::path(tag = "network", responses(
+    (status = 200, description = "The invitation", body = String, content_type = "text/plain"),
+    (status = 204, description = "This bootstrap node has none"),
+    (status = 410, description = "It has ended", content_type = "application/problem+json")))]
+#[get("/invitation")]
+pub async fn invitation(context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let Some(open) = &context.open else { return Ok(HttpResponse::NoContent().insert_header(("Cache-Control", "no-store")).finish()) };
+    Ok(HttpResponse::Ok().content_type("text/plain; charset=utf-8").insert_header(("Cache-Control", "no-store")).body(open.text()?))
 }
 
 /// The members of the network.

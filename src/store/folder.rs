@@ -386,7 +386,7 @@ fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
     Ok(card.format == FORMAT)
 }
 
-fn card_path(dir: &Path) -> PathBuf {
+pub(super) fn card_path(dir: &Path) -> PathBuf {
     dir.join("store.json")
 }
 

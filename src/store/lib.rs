@@ -255,6 +255,11 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
+    /// Whether no store was ever opened in that folder.
+    pub fn is_new(dir: &Path) -> bool {
+        !folder::card_path(dir).exists()
+    }
+
     /// Opens the folder and creates what is missing. Locks and checks it, raises the incarnation durably, and sweeps
     /// what a crash left.
     pub fn open(dir: &Path, options: Options) -> Result<(Self, Writer), OpenError> {

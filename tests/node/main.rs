@@ -35,6 +35,7 @@ mod network;
 mod openapi;
 mod owners;
 mod page;
+mod public_invitation;
 mod ranges;
 mod readers;
 mod replace;

@@ -68,11 +68,11 @@ impl Invitation {
         }
     }
 
-    /// When it ends; `None` for the backup of a key, which does not end.
-    pub fn until(&self) -> Option<WallTime> {
+    /// When it ends; `None` unless it is for nodes, and gives no key of an owner.
+    pub fn for_nodes_until(&self) -> Option<WallTime> {
         match &*self.invited {
-            Invited::Node(_, terms) | Invited::Guest(_, terms) => Some(terms.until),
-            Invited::KeyHolder(_) => None,
+            Invited::Node(_, terms) => Some(terms.until),
+            Invited::Guest(..) | Invited::KeyHolder(_) => None,
         }
     }
 }

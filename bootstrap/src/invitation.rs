@@ -1,0 +1,53 @@
+//! A public invitation: the bootstrap node of a closed network hands it to whoever asks.
+//!
+//! 1. Such a bootstrap node registers only nodes that show an admission to that network. Others would find each other
+//!    here, and form a second network that looks like the first.
+//! 2. It names no founder of the message history, because the founder of the network has founded one.
+
+use actix_web::http::StatusCode;
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::admission::{FORMAT, Invitation};
+use gossip_cdn_protocol::wire::Join;
+use gossip_cdn_shell::clock::Clock;
+use gossip_cdn_shell::map::rfc3339;
+use gossip_cdn_shell::problem::Problem;
+
+/// An invitation for everybody.
+#[derive(Debug, Clone)]
+pub struct PublicInvitation {
+    invitation: Box<Invitation>,
+    until: WallTime,
+}
+
+impl PublicInvitation {
+    /// Reads a file with an invitation, or with the whole command that `invite` prints.
+    pub fn read(file: &str) -> Result<Self, String> {
+        let bad = |why: &dyn std::fmt::Display| format!("{why}; `gossip-cdn invite --nodes 100 --for 365d > FILE` writes such a file");
+        let text = std::fs::read_to_string(file).map_err(|why| bad(&why))?;
+        let word = text.split_whitespace().find(|word| word.starts_with(FORMAT));
+        let invitation: Invitation =
+            word.and_then(|word| word.parse().ok()).ok_or_else(|| bad(&"the file has no invitation, or not all of it"))?;
+        let until = invitation.for_nodes_until().ok_or_else(|| bad(&"the file has the key of an owner, or an invitation for one"))?;
+        Ok(Self { invitation: Box::new(invitation), until })
+    }
+
+    /// Its text, unless it has ended.
+    pub fn text(&self) -> Result<String, Problem> {
+        if Clock::new().now().wall < self.until {
+            return Ok(format!("{}\n", self.invitation));
+        }
+        let detail = format!("The public invitation ended at {}. The operator must give --open a new one.", rfc3339(self.until));
+        Err(Problem::new(StatusCode::GONE, "invitation-ended", detail))
+    }
+
+    /// The claim to register, if its node belongs to the network.
+    pub fn admit(&self, join: Join) -> Result<Join, Problem> {
+        if join.member.is_proven(self.invitation.network, None) {
+            return Ok(Join { may_found: false, ..join });
+        }
+        // A node logs the first 200 characters.
+        let detail = "This network needs its public invitation: start the node once with --join and the text at /invitation of this \
+                      bootstrap node, or with a new data folder.";
+        Err(Problem::new(StatusCode::FORBIDDEN, "not-admitted", detail))
+    }
+}
