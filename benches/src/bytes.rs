@@ -23,6 +23,7 @@ use crate::nginx::Nginx;
 use crate::rows::{ROWS, SMALL, Work};
 use crate::served::Served;
 use crate::table::{Failed, Row, Table, Unit, median, remark};
+use crate::tls::{Certificate, check_alike};
 use crate::{Bytes, plain};
 
 /// Measures the requested rows.
@@ -37,8 +38,8 @@ pub(crate) fn measure(how: &Bytes) -> Result<Table, Failed> {
     for plan in ROWS.iter().filter(|plan| plan.what.to_lowercase().starts_with(&asked)) {
         let folder = TempDir::new_in(&how.data)?;
         let (turns, garage, memory) = match plan.work {
-            Work::Get { size, blobs } => Gets::new(folder.path(), size, blobs)?.measure(how)?,
-            Work::GetLarge { size } => GetLarge::new(folder.path(), size)?.measure(how)?,
+            Work::Get { size, blobs, tls } => Gets::new(folder.path(), how, size, blobs, tls)?.measure(how)?,
+            Work::GetLarge { size } => GetLarge::new(folder.path(), how, size)?.measure(how)?,
             Work::Put { size } => puts(folder.path(), how, size, installed.is_some())?,
             Work::PutLarge { size } => put_large(folder.path(), how, size)?,
         };
@@ -91,6 +92,7 @@ struct Gets {
     nginx: Nginx,
     /// The path of the blob at each of them, or a file with a list of paths.
     paths: [Paths; 2],
+    scheme: &'static str,
 }
 
 enum Paths {
@@ -99,8 +101,13 @@ enum Paths {
 }
 
 impl Gets {
-    fn new(folder: &Path, size: u64, blobs: usize) -> Result<Self, Failed> {
-        let (node, nginx) = (Served::start(&folder.join("node"))?, Nginx::start(&folder.join("nginx"))?);
+    fn new(folder: &Path, how: &Bytes, size: u64, blobs: usize, tls: bool) -> Result<Self, Failed> {
+        let certificate = tls.then(|| Certificate::new(folder)).transpose()?;
+        let node = Served::start(&folder.join("node"), how.node, certificate.as_ref())?;
+        let nginx = Nginx::start(&folder.join("nginx"), certificate.as_ref())?;
+        if tls {
+            check_alike(node.server.authority(), &nginx.authority)?;
+        }
         // Several uploads run at once, because each waits for the disk.
         const UPLOADERS: usize = 32;
         let uploaded = std::thread::scope(|scope| {
@@ -111,12 +118,13 @@ impl Gets {
         })?;
         let (ours, theirs) = uploaded.into_iter().flatten().collect::<Result<_, _>>()?;
         let paths = [Paths::new(ours, &folder.join("node/paths"))?, Paths::new(theirs, &folder.join("nginx/paths"))?];
-        Ok(Self { node, nginx, paths })
+        Ok(Self { node, nginx, paths, scheme: if tls { "https" } else { "http" } })
     }
 
     fn measure(&self, how: &Bytes) -> Result<Measured, Failed> {
         let [ours, theirs] = &self.paths;
-        let (node, nginx) = (self.node.server.authority(), self.nginx.authority.as_str());
+        let [node, nginx] =
+            &[self.node.server.authority(), &self.nginx.authority].map(|authority| format!("{}://{authority}", self.scheme));
         // The first run only warms up and is not counted.
         ours.load(how, 1, node)?;
         theirs.load(how, 1, nginx)?;
@@ -136,13 +144,13 @@ impl Paths {
         Ok(Self::Listed(list.display().to_string()))
     }
 
-    fn load(&self, how: &Bytes, seconds: u64, authority: &str) -> Result<f64, Failed> {
+    fn load(&self, how: &Bytes, seconds: u64, base: &str) -> Result<f64, Failed> {
         let load = Load { connections: how.connections, seconds, script: None };
         match self {
-            Self::One(path) => load.give(&format!("http://{authority}{path}")),
+            Self::One(path) => load.give(&format!("{base}{path}")),
             Self::Listed(list) => {
                 let script = Path::new(list).with_extension("lua");
-                Load { script: Some((&script, std::slice::from_ref(list))), ..load }.give(&format!("http://{authority}/"))
+                Load { script: Some((&script, std::slice::from_ref(list))), ..load }.give(&format!("{base}/"))
             }
         }
     }
@@ -169,8 +177,8 @@ struct GetLarge {
 }
 
 impl GetLarge {
-    fn new(folder: &Path, size: u64) -> Result<Self, Failed> {
-        let (node, nginx) = (Served::start(&folder.join("node"))?, Nginx::start(&folder.join("nginx"))?);
+    fn new(folder: &Path, how: &Bytes, size: u64) -> Result<Self, Failed> {
+        let (node, nginx) = (Served::start(&folder.join("node"), how.node, None)?, Nginx::start(&folder.join("nginx"), None)?);
         let file = nginx.files.join("large");
         fill(&file, size)?;
         // The test chooses the path, so that it does not have to read the answer.
@@ -227,14 +235,14 @@ fn puts(folder: &Path, how: &Bytes, size: u64, garage: bool) -> Result<Measured,
     let mut memory = 0;
     let ours = |turn| {
         let folder = Turn::new(folder, size)?;
-        let node = Served::start(&folder.path)?;
+        let node = Served::start(&folder.path, how.node, None)?;
         let rate = put(node.server.authority(), turn, None)?;
         memory = memory.max(node.peak()?);
         Ok(rate)
     };
     let of_nginx = |turn| {
         let folder = Turn::new(folder, size)?;
-        let nginx = Nginx::start(&folder.path)?;
+        let nginx = Nginx::start(&folder.path, None)?;
         put(&nginx.authority, turn, None)
     };
     let of_garage = |turn| {
@@ -281,7 +289,7 @@ fn put_large(folder: &Path, how: &Bytes, size: u64) -> Result<Measured, Failed> 
     let ours = |_| {
         rustix::fs::syncfs(File::open(folder)?)?;
         let folder = TempDir::new_in(folder)?;
-        let node = Served::start(folder.path())?;
+        let node = Served::start(folder.path(), how.node, None)?;
         let rate = plain::put(node.server.authority(), "/large", &file)?;
         memory = memory.max(node.peak()?);
         Ok(rate)

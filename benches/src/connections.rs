@@ -25,7 +25,7 @@ use gossip_cdn_cluster::interruption::go_on;
 use tempfile::TempDir;
 
 use crate::plain;
-use crate::served::Served;
+use crate::served::{Kind, Served};
 use crate::table::{Failed, remark};
 
 /// Size of a blob that does not fit into the buffers between a node and a reader.
@@ -45,6 +45,9 @@ const SLOWLY: &str = "/blobs/00000000-0000-4000-8000-000000000001";
 /// How many connections, and where.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Connections {
+    /// The kind of node.
+    #[command(flatten)]
+    node: Kind,
     /// The folder to work in; it is left as it was.
     #[arg(long, default_value = ".")]
     data: PathBuf,
@@ -86,7 +89,7 @@ struct Round {
 /// Prints the figures.
 pub(crate) fn measure(how: &Connections) -> Result<(), Failed> {
     let folder = TempDir::new_in(&how.data)?;
-    let node = Served::start(folder.path())?;
+    let node = Served::start(folder.path(), how.node, None)?;
     let large = folder.path().join("large");
     fs::File::create(&large)?.set_len(LARGE)?;
     plain::put(node.server.authority(), SLOWLY, &large)?;

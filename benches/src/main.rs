@@ -18,6 +18,7 @@ mod plain;
 mod rows;
 mod served;
 mod table;
+mod tls;
 
 use std::panic::catch_unwind;
 use std::path::PathBuf;
@@ -25,6 +26,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use crate::served::Kind;
 use crate::table::Failed;
 
 /// Measures the release binaries. `cargo build --release -p gossip-cdn -p gossip-cdn-benches` builds them;
@@ -39,7 +41,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum What {
     /// Downloads and uploads, beside nginx of the system's package, `dd`, and Garage if it is installed (`cargo install
-    /// garage`). Needs wrk, nginx, and 16 GB of disk.
+    /// garage`). Needs wrk, nginx, openssl, and 16 GB of disk.
     Bytes(Bytes),
     /// Ten thousand idle connections, slow readers and slow writers, and how long others wait meanwhile. Needs twice as
     /// many open files, half of them in another process.
@@ -74,6 +76,9 @@ pub(crate) struct Bytes {
     /// Connections of the load.
     #[arg(long, default_value_t = 32)]
     pub(crate) connections: usize,
+    /// The kind of node.
+    #[command(flatten)]
+    pub(crate) node: Kind,
 }
 
 fn main() -> ExitCode {

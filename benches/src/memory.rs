@@ -16,7 +16,7 @@ use gossip_cdn_cluster::interruption::go_on;
 use tempfile::TempDir;
 
 use crate::plain;
-use crate::served::Served;
+use crate::served::{Kind, Served};
 use crate::table::{Failed, remark};
 
 const GIB: u64 = 1 << 30;
@@ -33,6 +33,9 @@ const SLACK: u64 = 8 << 20;
 /// How many, how large, and where.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Memory {
+    /// The kind of node.
+    #[command(flatten)]
+    node: Kind,
     /// The folder to work in, on the disk to be measured; it is left as it was.
     #[arg(long, default_value = ".")]
     data: PathBuf,
@@ -87,7 +90,7 @@ fn held(is: bool) -> &'static str {
 /// Runs uploads and downloads at once. Returns the resident bytes before, and the most meanwhile.
 fn at_once(how: &Memory) -> Result<(u64, u64), Failed> {
     let folder = TempDir::new_in(&how.data)?;
-    let node = Served::start(folder.path())?;
+    let node = Served::start(folder.path(), how.node, None)?;
     let idle = node.resident()?;
     let (authority, size) = (node.server.authority(), how.each * GIB);
     plain::put_made(authority, &path(0), size, 0)?;
@@ -124,7 +127,7 @@ impl Course {
 /// Runs one long upload. Returns the resident bytes in its course.
 fn course(how: &Memory) -> Result<Course, Failed> {
     let folder = TempDir::new_in(&how.data)?;
-    let node = Served::start(folder.path())?;
+    let node = Served::start(folder.path(), how.node, None)?;
     remark(&format!("an upload of {} GiB begins", how.long));
     let over = AtomicBool::new(false);
     scope(|scope| {
@@ -156,7 +159,7 @@ mod tests {
     #[test]
     fn nothing_begins_without_room() {
         let data = TempDir::new().unwrap();
-        let how = Memory { data: data.path().to_owned(), many: 1 << 20, each: 1 << 10, long: 1 };
+        let how = Memory { node: Kind { closed: false }, data: data.path().to_owned(), many: 1 << 20, each: 1 << 10, long: 1 };
         let Err(Failed(why)) = measure(&how) else { panic!("there are no pebibytes here") };
         assert!(why.contains("GiB free"), "{why}");
         assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);

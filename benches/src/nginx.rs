@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use gossip_cdn_cluster::interruption::go_on;
 
 use crate::table::Failed;
+use crate::tls::Certificate;
 
 /// How long a server may take to listen.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -27,13 +28,13 @@ pub(crate) struct Nginx {
 }
 
 impl Nginx {
-    /// Starts it in that folder.
-    pub(crate) fn start(folder: &Path) -> Result<Self, Failed> {
+    /// Starts it in that folder. With a certificate it speaks TLS only.
+    pub(crate) fn start(folder: &Path, certificate: Option<&Certificate>) -> Result<Self, Failed> {
         let files = folder.join("files");
         fs::create_dir_all(&files)?;
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let configuration = folder.join("nginx.conf");
-        fs::write(&configuration, configured(folder, port)?)?;
+        fs::write(&configuration, configured(folder, port, certificate)?)?;
         let process = Command::new("nginx")
             .arg("-e")
             .arg(folder.join("error.log"))
@@ -73,11 +74,16 @@ impl Drop for Nginx {
     }
 }
 
-fn configured(folder: &Path, port: u16) -> Result<String, Failed> {
+fn configured(folder: &Path, port: u16, certificate: Option<&Certificate>) -> Result<String, Failed> {
     let folder = folder.canonicalize()?;
     let at = folder.display();
     // The workers give up the rights of root, and could then not write.
     let user = if rustix::process::geteuid().is_root() { "user root;" } else { "" };
+    // By default nginx closes a connection after 1000 requests, and would pay for handshakes that the node does not.
+    let tls = certificate.map_or_else(String::new, |Certificate { chain, key }| {
+        let (chain, key) = (chain.display(), key.display());
+        format!(" ssl; ssl_protocols TLSv1.3; ssl_certificate {chain}; ssl_certificate_key {key}; keepalive_requests 1000000000")
+    });
     Ok(format!(
         "{user}
 worker_processes auto;
@@ -96,7 +102,7 @@ http {{
     scgi_temp_path {at}/scgi;
     client_max_body_size 0;
     server {{
-        listen 127.0.0.1:{port};
+        listen 127.0.0.1:{port}{tls};
         root {at}/files;
         location / {{ dav_methods PUT DELETE; }}
     }}

@@ -5,8 +5,8 @@ use crate::table::{Goal, Unit};
 /// The load of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// Downloads of this many blobs of that size, in turn.
-    Get { size: u64, blobs: usize },
+    /// Downloads of this many blobs of that size, in turn, by TLS or plain.
+    Get { size: u64, blobs: usize, tls: bool },
     /// One client downloads a large blob.
     GetLarge { size: u64 },
     /// Uploads of new blobs of that size.
@@ -62,7 +62,7 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 const fn get(what: &'static str, size: u64, blobs: usize, goal: f64) -> Plan {
-    Plan { what, work: Work::Get { size, blobs }, goal: Goal::OfPeer(goal) }
+    Plan { what, work: Work::Get { size, blobs, tls: false }, goal: Goal::OfPeer(goal) }
 }
 
 const fn put(what: &'static str, size: u64, goal: f64, garage: f64) -> Plan {
@@ -71,13 +71,14 @@ const fn put(what: &'static str, size: u64, goal: f64, garage: f64) -> Plan {
 
 /// All rows. The figures of Garage 2.5 (LMDB, fsync on) were measured once on a machine of this kind with two
 /// processors. They count if Garage is not installed.
-pub(crate) const ROWS: [Plan; 10] = [
+pub(crate) const ROWS: [Plan; 11] = [
     get("GET 1 KiB", KIB, 1, 0.75),
     get("GET 1 KiB, 10,000 blobs in turn", KIB, 10_000, 0.75),
     get("GET 16 KiB", 16 * KIB, 1, 0.5),
     get("GET 64 KiB", 64 * KIB, 1, 0.7),
     get("GET 1 MiB", MIB, 1, 0.8),
     Plan { what: "GET 1 GiB, one client", work: Work::GetLarge { size: GIB }, goal: Goal::OfPeer(1.5) },
+    Plan { what: "TLS GET 64 KiB", work: Work::Get { size: 64 * KIB, blobs: 1, tls: true }, goal: Goal::OfPeer(0.7) },
     put("PUT 1 KiB, durable", KIB, 10.0, 1400.0),
     put("PUT 64 KiB, durable", 64 * KIB, 4.0, 370.0),
     put("PUT 1 MiB, durable", MIB, 1.4, 230.0),

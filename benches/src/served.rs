@@ -7,6 +7,15 @@ use std::process::Command;
 use gossip_cdn_cluster::{Server, node_binary};
 
 use crate::table::Failed;
+use crate::tls::Certificate;
+
+/// The kind of node that is measured.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct Kind {
+    /// Runs the node as the founder of a closed network.
+    #[arg(long)]
+    pub(crate) closed: bool,
+}
 
 /// A running node.
 pub(crate) struct Served {
@@ -14,12 +23,16 @@ pub(crate) struct Served {
 }
 
 impl Served {
-    /// Starts it in that folder. Everything has its default, except the port, the folder, and that it asks no bootstrap
-    /// node.
-    pub(crate) fn start(folder: &Path) -> Result<Self, Failed> {
+    /// Starts it in that folder. Everything has its default, except the port, the folder, the arguments, and that it
+    /// asks no bootstrap node.
+    pub(crate) fn start(folder: &Path, kind: Kind, certificate: Option<&Certificate>) -> Result<Self, Failed> {
         fs::create_dir_all(folder)?;
         let mut command = Command::new(node_binary());
         command.args(["node", "--listen", "127.0.0.1:0", "--no-bootstrap", "--data"]).arg(folder.join("data"));
+        command.args(kind.closed.then_some("--closed"));
+        if let Some(Certificate { chain, key }) = certificate {
+            command.arg("--tls-cert").arg(chain).arg("--tls-key").arg(key);
+        }
         command.env_remove("RUST_LOG").env_remove("GOSSIP_CDN_LOG").stderr(File::create(folder.join("log"))?);
         Ok(Self { server: Server::start(&mut command) })
     }

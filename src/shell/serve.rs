@@ -31,6 +31,9 @@ pub const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long agreeing on a TLS connection may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Most encrypted bytes that wait for a client. With rustls's own 64 KiB, a head and a body of 64 KiB take two writes,
+/// the second for a few hundred bytes. This is one record more.
+const TLS_BUFFER: usize = 80 << 10;
 /// The first byte of a TLS connection (RFC 8446 section 5.1). No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -140,7 +143,7 @@ async fn accept(tcp: TcpStream, tls: Option<ChooseTls>) -> Result<(Stream, Proto
         let shaking = async {
             let begun = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
             let config = choose(&begun.client_hello());
-            begun.into_stream(config).await
+            begun.into_stream_with(config, |connection| connection.set_buffer_limit(Some(TLS_BUFFER))).await
         };
         Ok(Stream::Tls(Box::new(timeout(HANDSHAKE_TIMEOUT, shaking).await??.into())))
     };

@@ -1,0 +1,46 @@
+//! One certificate for node and nginx, and a check that both speak the same TLS.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::table::{Failed, remark};
+
+/// The files of a certificate and of its P-256 key.
+pub(crate) struct Certificate {
+    pub(crate) chain: PathBuf,
+    pub(crate) key: PathBuf,
+}
+
+impl Certificate {
+    /// Makes one in that folder.
+    pub(crate) fn new(folder: &Path) -> Result<Self, Failed> {
+        let folder = folder.canonicalize()?;
+        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout key.pem -out chain.pem";
+        said_by(Command::new("openssl").args(request.split(' ')).current_dir(&folder))?;
+        Ok(Self { chain: folder.join("chain.pem"), key: folder.join("key.pem") })
+    }
+}
+
+/// Fails unless both servers agree on the same protocol and cipher with OpenSSL, which wrk uses too.
+pub(crate) fn check_alike(node: &str, nginx: &str) -> Result<(), Failed> {
+    let (ours, theirs) = (agreed(node)?, agreed(nginx)?);
+    if ours != theirs {
+        return Err(Failed(format!("the node speaks {ours}, but nginx {theirs}: check this machine's configuration of OpenSSL")));
+    }
+    remark(&format!("node and nginx speak {ours}"));
+    Ok(())
+}
+
+fn agreed(authority: &str) -> Result<String, Failed> {
+    let said = said_by(Command::new("openssl").args(["s_client", "-brief", "-connect", authority]))?;
+    let value =
+        |name| said.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(|| Failed(format!("no TLS at {authority}: {said}")));
+    Ok(format!("{} with {}", value("Protocol version: ")?, value("Ciphersuite: ")?))
+}
+
+/// Runs openssl, and returns its standard error.
+fn said_by(openssl: &mut Command) -> Result<String, Failed> {
+    let output = openssl.stdin(Stdio::null()).output().map_err(|error| Failed(format!("openssl: {error}: install the package openssl")))?;
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.success() { Ok(said) } else { Err(Failed(format!("openssl: {said}"))) }
+}
