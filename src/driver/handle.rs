@@ -1,6 +1,7 @@
 //! How the rest of the node reaches the core.
 
 use gossip_cdn_protocol::admission::{Expulsion, NotAdmitted};
+use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerFault};
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
@@ -128,8 +129,14 @@ impl Handle {
         Ok(result)
     }
 
+    /// Issues, revokes or charges a grant.
+    pub async fn change_ledger(&self, change: LedgerChange) -> Result<Result<(), LedgerFault>, Stopped> {
+        let Reply::Ledger(result) = self.command(Command::Ledger(change)).await? else { return Err(Stopped) };
+        Ok(result)
+    }
+
     /// Runs a function that reads the core, after the messages that are queued already.
-    async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Node<Store>, Now) -> T + Send + 'static) -> Result<T, Stopped> {
+    pub async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Node<Store>, Now) -> T + Send + 'static) -> Result<T, Stopped> {
         self.ask(|sender| Message::Look(Box::new(move |node, now| drop(sender.send(look(node, now)))))).await
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::admission::{Expulsion, NotAdmitted};
+use crate::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault};
 use crate::history::chain::Fork;
 use crate::history::disk::{Founding, Order, Place};
 use crate::history::epoch::Epoch;
@@ -179,6 +180,8 @@ pub struct Persist {
     pub incarnation: Option<u64>,
     /// The addresses that operators introduced and that never answered yet, if they changed.
     pub contacts: Option<Vec<String>>,
+    /// The whole ledger of grants, if it changed.
+    pub ledger: Option<Vec<LedgerEntry>>,
     /// Changes of the message history, in this order.
     pub history: Vec<crate::history::disk::HistoryChange>,
     /// Nothing waits for this persist alone. It may go to the disk some milliseconds later, together with the next
@@ -236,6 +239,8 @@ pub enum Command {
     Holders(BlobId),
     /// Contact the node at that address.
     Introduce(String),
+    /// Issue, revoke or charge a grant.
+    Ledger(LedgerChange),
     /// Add a message to the history.
     Say(Say),
     /// Leave this node's history and join that one, to which another node belongs.
@@ -371,6 +376,8 @@ pub enum Reply {
     Holders(Option<Holders>),
     /// To [`Command::Introduce`].
     Introduce(Result<Member, CallFault>),
+    /// To [`Command::Ledger`]. A new grant and a revocation are durable here, and now spread.
+    Ledger(Result<(), LedgerFault>),
     /// To [`Command::Say`].
     Say(Result<Said, SayFault>),
     /// To [`Command::AdoptHistory`]: done, durably.

@@ -33,10 +33,11 @@
 //!
 //! | values | state machines | interfaces |
 //! |---|---|---|
-//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`signing`], [`admission`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
+//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`signing`], [`admission`], [`grant`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
 
 pub mod admission;
 mod allowance;
+pub mod grant;
 pub mod history;
 pub mod horizon;
 pub mod identity;

@@ -17,6 +17,7 @@ mod commands;
 mod exchanging;
 mod expelling;
 mod fetching;
+mod granting;
 mod hearing;
 mod history;
 mod identity;
@@ -37,6 +38,7 @@ use rand::rngs::ChaCha8Rng;
 use self::identity::ending;
 use crate::admission::Credentials;
 use crate::allowance::Allowances;
+use crate::grant::ledger::{Ledger, LedgerFault};
 use crate::history::replica::{Asked, Replica};
 use crate::identity::{Conflict, Uniqueness};
 use crate::ids::{NodeId, PublicKey};
@@ -111,6 +113,7 @@ enum Purpose {
     Members(NodeId, bool),
     Rumors(NodeId),
     Receipts(NodeId),
+    Grants(NodeId),
     Holds(NodeId, ClientCall),
     History(NodeId, Asked),
     Introduction(String, Option<ClientCall>),
@@ -135,6 +138,8 @@ struct After {
     /// Replies that reveal what is being persisted.
     replies: Vec<(ClientCall, Reply)>,
     forgotten: Option<(ClientCall, Member)>,
+    /// The client that issued or revoked a grant.
+    granted: Option<ClientCall>,
 }
 
 impl After {
@@ -144,6 +149,7 @@ impl After {
         out.extend(calls.map(|call| Output::Reply(call, Reply::Write(Err(WriteFault::Store(fault.clone()))))));
         let forget = self.forgotten.map(|(call, _)| Output::Reply(call, Reply::Forget(Err(ForgetFault::Store(fault.clone())))));
         out.extend(forget);
+        out.extend(self.granted.map(|call| Output::Reply(call, Reply::Ledger(Err(LedgerFault::Store(fault.clone()))))));
     }
 }
 
@@ -172,6 +178,7 @@ pub struct Node<S> {
     clock: HybridClock,
     membership: Membership,
     contacts: Contacts,
+    ledger: Ledger,
     history: Replica,
     /// Persists and clients' answers that follow from the history and are not finished.
     telling: Telling,
@@ -254,6 +261,7 @@ impl<S: Store> Node<S> {
             history: Replica::new(me.id, config.voters, store.history(), now.instant)?,
             telling: Telling::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
             unanswered: vec![],
+            ledger: Ledger::new(store.ledger()?),
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
             credentials: config.papers,
@@ -409,6 +417,7 @@ impl<S: Store> Node<S> {
         self.on_history_persisted(now, token, out)?;
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
+        out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
         self.unsettled.extend(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
@@ -544,6 +553,7 @@ fn refuse(fault: &StoreFault, key_taken: bool, input: Input, cluster: &str, out:
         Command::Write(_) => Reply::Write(Err(if key_taken { WriteFault::KeyTaken } else { WriteFault::Store(fault.clone()) })),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
         Command::Holders(_) => Reply::Holders(None),
+        Command::Ledger(_) => Reply::Ledger(Err(LedgerFault::Store(fault.clone()))),
         Command::Introduce(_) => Reply::Introduce(Err(CallFault::Refused(fault.to_string()))),
         Command::Say(_) => Reply::Say(Err(if key_taken { SayFault::KeyTaken } else { SayFault::Store(fault.clone()) })),
         Command::AdoptHistory(_) => {

@@ -7,6 +7,7 @@
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
+use crate::grant::ledger::LedgerEntry;
 use crate::history::disk::HistoryStore;
 use crate::history::memory::MemoryHistory;
 use crate::ids::ContentHash;
@@ -97,6 +98,11 @@ pub trait Store {
     /// client's write does not wait behind them. The pages of a newcomer's snapshot do not wait.
     fn is_behind(&self) -> bool {
         false
+    }
+
+    /// The ledger of grants; an empty one if the store keeps none.
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+        Ok(vec![])
     }
 
     /// The message history; an empty one if the store keeps none.

@@ -9,12 +9,13 @@
 //! | `n` | node id of the sender, in answers | | `b` | the message itself |
 //! | `i` | incarnation of the sender | | `s` | number of a sketch kept for the peer |
 //! | `o` | the sender is occupied: it wants no cells | `f` | fingerprint of the message history |
-//! | `h` | the message history, and whether it is young | | |
+//! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of grants |
 //!
 //! Every list has a bound here, and every number lies within the [`Horizon`]. A reader refuses a message that exceeds
 //! them as malformed.
 
 mod calls;
+mod grants;
 mod members;
 mod packed;
 mod payloads;
@@ -32,6 +33,7 @@ use crate::record::{MAX_BYTES, Record};
 use crate::version::Malformed;
 
 pub use calls::{Answer, Kind, Request};
+pub use grants::Grants;
 pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
 pub use payloads::{Holds, HoldsAnswer, PayloadRequest, PayloadsRequest, Receipt, Receipts};
 pub use records::{

@@ -57,6 +57,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::admission::{Credentials, Entry, Papers};
+use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey};
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::sketch::SketchHasher;
@@ -447,6 +448,10 @@ impl Moment {
 }
 
 impl gossip_cdn_protocol::Store for Store {
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+        reading(|| self.shared.view()?.meta(tables::LEDGER)).map(Option::unwrap_or_default)
+    }
+
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
         reading(|| self.shared.view()?.record(key))
     }

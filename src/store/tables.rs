@@ -140,6 +140,8 @@ pub(super) const PAPERS: &str = "admission";
 pub(super) const OLDER_PAPERS: &str = "papers";
 /// In [`META`]: the addresses that were introduced by hand and never answered, JSON.
 pub(super) const CONTACTS: &str = "contacts";
+/// In [`META`]: the ledger of grants, JSON.
+pub(super) const LEDGER: &str = "ledger";
 /// In [`META`]: the counters of [`super::Usage`], JSON.
 pub(super) const USAGE: &str = "usage";
 

@@ -34,6 +34,7 @@ impl<S: Store> Node<S> {
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
             Command::Introduce(address) => self.on_introduce(call, address, out),
+            Command::Ledger(change) => self.on_ledger_change(now, call, change, out),
             Command::Say(say) => self.on_say(now, call, say, out),
             Command::AdoptHistory(id) => self.on_adopt(now, call, id, out),
             Command::Forget(id) => self.on_forget(now, call, id, out),

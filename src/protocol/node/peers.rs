@@ -65,6 +65,7 @@ impl<S: Store> Node<S> {
                 self.on_receipts(from, receipts, out);
                 Answer::Taken(Taken {})
             }
+            Request::Grants(grants) => Answer::Grants(self.on_grants(from, grants, out)),
             Request::Holds(holds) => Answer::Holds(HoldsAnswer { holds: self.records.holds(holds.hash)? }),
         };
         Ok(Some(Ok(self.envelope(answer))))
@@ -97,6 +98,7 @@ impl<S: Store> Node<S> {
             | Request::Rumors(_)
             | Request::Receipts(_)
             | Request::Holds(_)
+            | Request::Grants(_)
             | Request::Probe(_)
             | Request::History(_) => Ok(()),
         }
@@ -236,6 +238,7 @@ impl<S: Store> Node<S> {
             }
             (Purpose::History(peer, asked), Answer::History(answer)) => self.on_history_answer(now, peer, asked, *answer, out),
             (Purpose::Rumors(peer), Answer::Taken(_)) => self.spread.on_ended(peer, true),
+            (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.entries, out),
             (Purpose::Receipts(_), Answer::Taken(_)) => {}
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out),
             (purpose, _) => {
@@ -278,7 +281,12 @@ impl<S: Store> Node<S> {
                     self.on_refused(target.address, why, out);
                 }
             }
-            Purpose::Exchange(_) | Purpose::Members(..) | Purpose::Receipts(_) | Purpose::Warning(_) | Purpose::Farewell => {}
+            Purpose::Exchange(_)
+            | Purpose::Members(..)
+            | Purpose::Receipts(_)
+            | Purpose::Grants(_)
+            | Purpose::Warning(_)
+            | Purpose::Farewell => {}
         }
     }
 
@@ -301,6 +309,7 @@ impl<S: Store> Node<S> {
             | Purpose::History(..)
             | Purpose::Receipts(_)
             | Purpose::Holds(..)
+            | Purpose::Grants(_)
             | Purpose::Warning(_)
             | Purpose::Introduction(..)
             | Purpose::Farewell
@@ -325,6 +334,7 @@ impl Purpose {
             | Self::Warning(peer)
             | Self::Rumors(peer)
             | Self::Receipts(peer)
+            | Self::Grants(peer)
             | Self::Holds(peer, _) => Some(*peer),
             Self::Introduction(..) | Self::Farewell | Self::Join(_) => None,
         }

@@ -113,6 +113,7 @@ impl Played {
             | Request::Rumors(_)
             | Request::Receipts(_)
             | Request::Holds(_)
+            | Request::Grants(_)
             | Request::Snapshot(_)
             | Request::History(_) => Answer::Taken(Taken {}),
         };

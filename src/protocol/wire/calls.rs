@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BULK_CALL, BadBody, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest, MemberList,
-    MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, Receipts, RecordsAnswer, RecordsRequest, Rules, Rumors, SMALL_CALL,
-    SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
+    BULK_CALL, BadBody, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest,
+    MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, Receipts, RecordsAnswer, RecordsRequest, Rules, Rumors,
+    SMALL_CALL, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
 use crate::history::talk::{HistoryAnswer, HistoryCall};
 use crate::horizon::Horizon;
@@ -135,6 +135,8 @@ calls! {
         Probe(Probe) -> Probe, "probe", SMALL_CALL, "probe";
         /// About the message history.
         History(Box<HistoryCall>) -> History, "history", SMALL_CALL, "messages";
+        /// Two nodes of one owner merge their ledgers.
+        Grants(Grants) -> Grants, "grants", BULK_CALL, "members";
     }
     answers {
         /// To [`Request::Exchange`].
@@ -161,6 +163,8 @@ calls! {
         Snapshot(SnapshotAnswer);
         /// To [`Request::History`].
         History(Box<HistoryAnswer>);
+        /// To [`Request::Grants`].
+        Grants(Grants);
     }
 }
 

@@ -26,7 +26,7 @@ pub struct Digest {
     pub occupied: bool,
 }
 
-/// What differs from a digest; empty if all is equal.
+/// What differs from a digest; empty if all is equal and there are no grants.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
     /// The answering node's fingerprint of the member list, if it differs.
@@ -35,6 +35,9 @@ pub struct Compared {
     /// The answering node's message history, if the fingerprints differ.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
     pub history: Option<Head>,
+    /// The fingerprint of the answering node's ledger, if that has entries and the caller has the same owner.
+    #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
+    pub grants: Option<u64>,
     /// The answering node's root at the instant of the cells, if it differs.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub root: Option<Root>,

@@ -99,6 +99,9 @@ impl<'pins> Batch<'pins> {
         if let Some(incarnation) = persist.incarnation {
             self.note(tables::INCARNATION, &tables::to_json(&[], &incarnation)?);
         }
+        if let Some(ledger) = &persist.ledger {
+            self.note(tables::LEDGER, &tables::to_json(&[], ledger)?);
+        }
         if let Some(contacts) = &persist.contacts {
             self.note(tables::CONTACTS, &tables::to_json(&[], contacts)?);
         }

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::rc::Rc;
 
+use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::memory::MemoryHistory;
@@ -94,6 +95,7 @@ pub(crate) struct Platter {
     missing: BTreeMap<ContentHash, Missing>,
     members: BTreeMap<NodeId, Member>,
     contacts: Vec<String>,
+    ledger: Vec<LedgerEntry>,
     history: MemoryHistory,
     incarnation: u64,
     /// Number of uploads that pin each payload; in memory only.
@@ -140,6 +142,9 @@ impl Platter {
                 }
                 persist.history.iter().cloned().for_each(|change| self.history.apply(change));
                 self.incarnation = persist.incarnation.unwrap_or(0).max(self.incarnation);
+                if let Some(ledger) = &persist.ledger {
+                    self.ledger.clone_from(ledger);
+                }
                 if let Some(contacts) = &persist.contacts {
                     self.contacts.clone_from(contacts);
                 }
@@ -340,6 +345,10 @@ fn hashes(versions: &[Version]) -> Vec<ContentHash> {
 pub(crate) struct View(Rc<RefCell<Platter>>);
 
 impl Store for View {
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+        Ok(self.0.borrow().ledger.clone())
+    }
+
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
         Ok(self.0.borrow().lookup(key))
     }

@@ -83,6 +83,7 @@ impl Transcript {
                 let each = receipts.receipts.iter().map(|receipt| format!("{}={}", blob(receipt.id), self.version_id(receipt.version)));
                 format!("receipts [{}]", each.collect::<Vec<_>>().join(" "))
             }
+            Request::Grants(grants) => format!("{} grants", grants.entries.len()),
             Request::Holds(holds) => format!("holds {}?", hash(holds.hash)),
             Request::Probe(probe) => format!("probe {}", self.node(probe.id)),
             Request::Snapshot(asked) => {
@@ -111,6 +112,7 @@ impl Transcript {
                 let next = page.next.map_or_else(String::new, |next| format!(", more after {}", blob(next)));
                 format!("snapshot give [{}]{next}", self.entries(&page.give))
             }
+            Answer::Grants(grants) => format!("{} grants", grants.entries.len()),
             Answer::Holds(answer) => if answer.holds { "held" } else { "not held" }.into(),
             Answer::Probe(probed) => if probed.alive { "alive" } else { "not reached" }.into(),
             Answer::History(answer) => format!("history: {}", history_answer(answer)),

@@ -28,6 +28,7 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Members(body) => survives(request, body),
         Request::Rumors(body) => survives(request, body),
         Request::Receipts(body) => survives(request, body),
+        Request::Grants(body) => survives(request, body),
         Request::Holds(body) => survives(request, body),
         Request::Probe(body) => survives(request, body),
         Request::Snapshot(body) => survives(request, body),
@@ -46,6 +47,7 @@ pub(crate) fn answer_survives(answer: &Envelope<Answer>) -> bool {
         Answer::Records(body) => survives(answer, body),
         Answer::Members(body) => survives(answer, body),
         Answer::Taken(body) => survives(answer, body),
+        Answer::Grants(body) => survives(answer, body),
         Answer::Holds(body) => survives(answer, body),
         Answer::Probe(body) => survives(answer, body),
         Answer::Snapshot(body) => survives(answer, body),
@@ -100,6 +102,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Items(_)
         | Request::Snapshot(_)
         | Request::Holds(_)
+        | Request::Grants(_)
         | Request::Probe(_)
         | Request::History(_) => Said::default(),
     }
@@ -118,6 +121,7 @@ pub(crate) fn said_in_answer(answer: &mut Answer) -> Said<'_> {
         | Answer::Items(_)
         | Answer::Taken(_)
         | Answer::Holds(_)
+        | Answer::Grants(_)
         | Answer::Probe(_)
         | Answer::History(_) => Said::default(),
     }

@@ -27,6 +27,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::admission::Invitation;
+use gossip_cdn_protocol::grant::ledger::Ledger;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::io::{ClientCall, Counters, MemberView, Reply};
 use gossip_cdn_protocol::{Command, Input, Member, Node, NodeId, planted};
@@ -334,6 +335,11 @@ impl World {
     pub fn members(&self, host: usize) -> Vec<MemberView> {
         let host = &self.hosts[host];
         host.core.as_ref().map_or_else(Vec::new, |core| core.members(host.now(self.now)))
+    }
+
+    /// The ledger of a running host.
+    pub fn ledger(&self, host: usize) -> Ledger {
+        self.hosts[host].core.as_ref().map(|core| core.ledger().clone()).unwrap_or_default()
     }
 
     /// The counters of a running host.

@@ -9,7 +9,7 @@ use gossip_cdn_protocol::{Command, MemberState};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};
 
-fn seconds(seconds: u64) -> Duration {
+pub(crate) fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
@@ -19,7 +19,7 @@ fn expulsion(world: &World, key: &OwnerKey, host: usize) -> Command {
 }
 
 /// A closed network of `count` hosts that know each other.
-fn closed(count: usize) -> World {
+pub(crate) fn closed(count: usize) -> World {
     let mut world = World::calm(1, false);
     world.close();
     for _ in 0..count {
@@ -45,7 +45,7 @@ fn write(world: &mut World, host: usize) -> Written {
     written
 }
 
-fn expel(world: &mut World, by: usize, host: usize) {
+pub(crate) fn expel(world: &mut World, by: usize, host: usize) {
     let call = world.ask(by, expulsion(world, &World::founder(), host)).expect("the host runs");
     world.run_for(seconds(2));
     assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(member))) if member.is_expelled()));

@@ -6,6 +6,7 @@ mod closed;
 mod coordinator;
 mod figures;
 mod folders;
+mod grants;
 mod history;
 mod hostile;
 mod meter;

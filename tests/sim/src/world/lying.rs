@@ -49,6 +49,7 @@ impl World {
             | Request::Snapshot(_)
             | Request::Receipts(_)
             | Request::Holds(_)
+            | Request::Grants(_)
             | Request::Probe(_)
             | Request::History(_) => return,
         }
@@ -89,7 +90,7 @@ impl World {
                 | HistoryAnswer::Busy
                 | HistoryAnswer::Elsewhere(_) => return,
             },
-            Answer::Taken(_) => return,
+            Answer::Taken(_) | Answer::Grants(_) => return,
         }
         self.acted(FaultKind::Liar);
     }

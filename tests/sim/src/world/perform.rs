@@ -159,6 +159,7 @@ impl World {
                 Reply::Say(result) => format!("said: {}", result.is_ok()),
                 Reply::AdoptHistory(result) => format!("adopted: {}", result.is_ok()),
                 Reply::Forget(result) => format!("forgotten: {}", result.is_ok()),
+                Reply::Ledger(result) => format!("ledger {result:?}"),
                 Reply::Concluded => "concluded".into(),
                 Reply::Left => "left".into(),
             };

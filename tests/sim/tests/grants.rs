@@ -1,0 +1,72 @@
+//! The ledger of grants reaches every node of its owner, and no other node.
+
+use gossip_cdn_protocol::grant::ledger::{Ledger, LedgerChange, LedgerEntry, PairSecret};
+use gossip_cdn_protocol::grant::{Grant, GrantId, Invalid};
+use gossip_cdn_protocol::{Command, Reply, WallTime};
+use gossip_cdn_sim::World;
+use gossip_cdn_sim::world::Unsynced;
+
+use crate::closed::{closed, expel, seconds};
+
+fn change(world: &mut World, host: usize, change: LedgerChange) {
+    let call = world.ask(host, Command::Ledger(change)).expect("the host runs");
+    world.run_for(seconds(1) / 4);
+    assert_eq!(world.reply(call), Some(Reply::Ledger(Ok(()))));
+}
+
+/// Issues a key pair that says how many expulsions came before it.
+fn issue(world: &mut World, host: usize, expulsions: usize) -> Grant {
+    let rights = "write".parse().expect("a right");
+    let grant = Grant { id: GrantId(world.now()), issuer: world.id(host), rights, until: WallTime(u64::MAX), bytes: Some(100) };
+    let pair = Some(PairSecret { secret: "secret".into(), expulsions });
+    change(world, host, LedgerChange::Issue(Box::new(LedgerEntry { pair, ..LedgerEntry::new(grant) })));
+    grant
+}
+
+#[test]
+fn a_revocation_reaches_nodes_that_were_off_or_cut_off_and_outlives_all_restarts() {
+    let mut world = closed(5);
+    let grant = issue(&mut world, 0, 0);
+    let is_revoked = |world: &World, host| world.ledger(host).check(&grant, WallTime(0)) == Err(Invalid::Revoked);
+    let cut = world.split([4]);
+    world.crash(3, Unsynced::KeepAll);
+    change(&mut world, 1, LedgerChange::Revoke(grant.id));
+    assert_eq!([0, 1, 2, 4].map(|host| is_revoked(&world, host)), [true, true, true, false]);
+    world.crash(1, Unsynced::KeepAll);
+    world.run_for(seconds(60));
+    world.mend(cut);
+    world.start(3);
+    world.run_for(seconds(60));
+    [0, 2, 3, 4].into_iter().for_each(|host| world.crash(host, Unsynced::KeepAll));
+    (0..5).for_each(|host| world.start(host));
+    assert!((0..5).all(|host| is_revoked(&world, host)));
+    assert_eq!(world.failure(), None);
+}
+
+#[test]
+fn bytes_that_were_used_on_both_sides_of_a_cut_add_up() {
+    let mut world = closed(3);
+    let cut = world.split([2]);
+    let grant = issue(&mut world, 0, 0);
+    (0..3).for_each(|host| change(&mut world, host, LedgerChange::Charge(grant, 30)));
+    world.mend(cut);
+    world.run_for(seconds(30));
+    assert!((0..3).all(|host| world.ledger(host).bytes_left(&grant) == Some(10) && world.ledger(host) == world.ledger(0)));
+    assert_eq!(world.failure(), None);
+}
+
+#[test]
+fn neither_a_stranger_nor_an_expelled_node_learns_a_secret_or_plants_one() {
+    let mut world = closed(3);
+    let stranger = world.add();
+    world.leave_out(stranger);
+    world.start(stranger);
+    let planted = issue(&mut world, 2, 1);
+    world.run_for(seconds(10));
+    expel(&mut world, 0, 2);
+    let fresh = issue(&mut world, 0, 1);
+    world.run_for(seconds(30));
+    let knowing = |grant: Grant| [0, 1, 2].map(|host| world.ledger(host).entry(grant.id).is_some());
+    assert_eq!((knowing(planted), knowing(fresh)), ([false, false, true], [true, true, false]));
+    assert_eq!((world.ledger(stranger), world.failure()), (Ledger::default(), None));
+}
