@@ -247,6 +247,11 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
     let (store, writer) = open(&config, dir.clone()).await?;
     check_papers(&config, &store.identity())?;
+    if config.audience == http::Audience::Private && store.identity().papers.is_none() {
+        return Err(StartError::Config(
+            "--private hides nothing in an open network, which anybody can join: add --closed or --join".into(),
+        ));
+    }
     if let Some(exposure) = config.exposure(store.identity().papers.is_some()) {
         tracing::warn!(%address, "{exposure}");
     }

@@ -11,6 +11,7 @@
 //! | `cli/put.rs`, `cli/get.rs` | uploads and downloads |
 //! | `cli/list.rs`, `cli/network.rs`, `cli/doctor.rs` | lists of blobs; members; what is wrong |
 //! | `cli/owners.rs` | inviting and expelling |
+//! | `cli/tokens.rs` | tokens and shared links |
 //! | `cli/screen.rs`, `cli/fault.rs` | output; exit codes |
 
 mod address;
@@ -25,6 +26,7 @@ mod owners;
 mod put;
 mod screen;
 mod scrub;
+mod tokens;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
@@ -129,6 +131,18 @@ pub enum ClientCommand {
     /// Back up the key with which you invite and expel
     #[command(after_help = "Example: gossip-cdn key backup > owner.key")]
     Key(owners::KeyArgs),
+    /// Make a token for a client of your closed network, and print it
+    #[command(after_help = "Example: gossip-cdn token --may read,write --for 30d --bytes 10G --name laptop")]
+    Token(tokens::TokenArgs),
+    /// List the tokens of your nodes
+    #[command(after_help = "Example: gossip-cdn tokens")]
+    Tokens(tokens::TokensArgs),
+    /// Revoke tokens, on all your nodes
+    #[command(after_help = "Example: gossip-cdn revoke 5f0a9fa17c1c8d6e")]
+    Revoke(tokens::RevokeArgs),
+    /// Print a link that opens a blob without a token, for some time
+    #[command(after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 7d")]
+    Share(tokens::ShareArgs),
     /// Make a node read and check every payload it has, and fetch damaged ones again
     #[command(after_help = "Example: gossip-cdn scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
@@ -144,7 +158,7 @@ struct Connection {
     /// Base URL of the node to ask
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE", default_value = "http://127.0.0.1:7701")]
     node: NodeUrl,
-    /// Token that the node requires for writing: the text in the file of its --write-token
+    /// Token for that node: one that `gossip-cdn token` printed, or the text in the file of its --write-token
     #[arg(long, value_name = "TOKEN", env = "GOSSIP_CDN_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }
@@ -216,6 +230,10 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Expel(arguments) => owners::expel(&screen, arguments).await,
         ClientCommand::Key(arguments) => owners::key(&screen, arguments).await,
         ClientCommand::Scrub(arguments) => scrub::run(&screen, arguments).await,
+        ClientCommand::Token(arguments) => tokens::issue(&screen, arguments).await,
+        ClientCommand::Tokens(arguments) => tokens::list(&screen, arguments).await,
+        ClientCommand::Revoke(arguments) => tokens::revoke(&screen, arguments).await,
+        ClientCommand::Share(arguments) => tokens::share(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
     };
     match outcome {

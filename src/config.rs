@@ -28,7 +28,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::acme::{self, AcmeSettings};
 use crate::http::{
-    self,
+    self, Audience,
     patience::{CLIENT_IDLE, CLIENT_RATE, Patience},
 };
 pub use lan::LanSetting;
@@ -137,9 +137,19 @@ pub struct NodeArgs {
     /// Origin of other web pages that may write here, such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',')]
     allow_origin: Vec<String>,
-    /// File with the token that clients must send for uploads, deletes and introductions [default: anybody may write]
+    /// File with a token that has all rights [default: anybody may write in an open network, clients on the node's machine
+    /// in a closed one]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_WRITE_TOKEN")]
     write_token: Option<PathBuf>,
+    /// In a closed network: blobs, too, need a token or a shared link. Set it on every node
+    #[arg(long, env = "GOSSIP_CDN_PRIVATE", value_parser = BoolishValueParser::new())]
+    private: bool,
+    /// In a closed network: anybody may list and read, and also write and delete unless there is a --write-token
+    #[arg(long, env = "GOSSIP_CDN_OPEN_CLIENTS", value_parser = BoolishValueParser::new())]
+    open_clients: bool,
+    /// In a closed network: take tokens that come by plain HTTP from public addresses, where others can read them
+    #[arg(long, env = "GOSSIP_CDN_PLAIN_TOKENS", value_parser = BoolishValueParser::new())]
+    plain_tokens: bool,
     /// The data folder is a copy or came from a backup: keep the blobs, take a new key. For a single start
     #[serde(skip)]
     #[arg(long)]
@@ -250,6 +260,10 @@ pub struct NodeConfig {
     pub allow_origin: Vec<String>,
     /// The token that clients must send to write; if `None`, anybody may write.
     pub write_token: Option<Secret>,
+    /// What clients without a token get in a closed network.
+    pub audience: Audience,
+    /// Whether the node takes tokens that come by plain HTTP from public addresses.
+    pub plain_tokens: bool,
     /// Why the node takes a new key, if it does.
     pub new_key: Option<NewKey>,
     /// Largest blob taken, in bytes.
@@ -323,6 +337,8 @@ impl NodeConfig {
             hosts: stronger(flags.host, file.host).into_iter().map(host_name).collect::<Result<_, _>>()?,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             write_token: flags.write_token.or(file.write_token).as_deref().map(read_token).transpose()?,
+            audience: audience(flags.private || file.private, flags.open_clients || file.open_clients)?,
+            plain_tokens: flags.plain_tokens || file.plain_tokens,
             new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
@@ -386,7 +402,7 @@ impl NodeConfig {
     pub fn exposure(&self, closed: bool) -> Option<&'static str> {
         match (self.listen.ip().is_loopback(), &self.write_token) {
             (true, _) => None,
-            (false, _) if closed => None,
+            (false, token) if closed && (token.is_some() || self.audience != Audience::Everybody) => None,
             (false, None) => Some("anybody who reaches this address can write and delete: set --write-token, or listen on 127.0.0.1"),
             (false, Some(_)) => Some(
                 "clients need the write token, but every node that reaches this address can join and write: found a closed network, or \
@@ -405,6 +421,8 @@ impl NodeConfig {
             limits: crate::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
             write_token: self.write_token.as_ref().map(|token| token.reveal().into()),
             closed,
+            audience: self.audience,
+            plain_tokens: self.plain_tokens,
             patience: self.patience,
         }
     }
@@ -488,6 +506,15 @@ impl DemoConfig {
     fn listen(&self, number: u16) -> SocketAddr {
         let port = if self.base_port == 0 { 0 } else { self.base_port.saturating_add(number) };
         (Ipv4Addr::LOCALHOST, port).into()
+    }
+}
+
+fn audience(private: bool, open_clients: bool) -> Result<Audience, ConfigError> {
+    match (private, open_clients) {
+        (true, true) => Err(ConfigError("--private and --open-clients contradict each other: leave one of them out".into())),
+        (true, false) => Ok(Audience::Private),
+        (false, true) => Ok(Audience::Everybody),
+        (false, false) => Ok(Audience::Links),
     }
 }
 

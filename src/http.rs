@@ -12,7 +12,8 @@
 //! | [`messages`], [`message_stream`] | the message history, and its live events |
 //! | [`status`], [`members`], [`network`], [`events`], [`metrics`], [`scrub`], [`page`] | the node |
 //! | [`conditional`], [`range`], [`byteranges`], [`disposition`], [`digests`], [`accept`], [`described`], [`links`], [`media`] | the syntax of HTTP, without the store |
-//! | [`auth`], [`errors`] | who may write; what clients get if something fails |
+//! | [`tokens`] | tokens, key pairs and shared links |
+//! | [`auth`], [`errors`] | who may do what; what clients get if something fails |
 
 mod accept;
 mod auth;
@@ -42,6 +43,7 @@ pub mod patience;
 mod range;
 mod scrub;
 mod status;
+mod tokens;
 mod upload;
 mod versions;
 
@@ -50,6 +52,7 @@ use std::time::Duration;
 
 use actix_web::body::{EitherBody, MessageBody};
 use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResponse};
+use actix_web::http::header::{self, HeaderValue};
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
 use gossip_cdn_protocol::WallTime;
@@ -70,6 +73,17 @@ use crate::gossip::{self, Strangers};
 use crate::peers::reports::Reports;
 use patience::Patience;
 
+/// What clients without a token get at a node of a closed network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    /// Blobs by shared links.
+    Private,
+    /// Blobs by their links.
+    Links,
+    /// The same as in an open network, except for what needs the admin right.
+    Everybody,
+}
+
 /// The operator's settings for the public routes.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -81,10 +95,14 @@ pub struct Settings {
     pub cluster: String,
     /// Limits of uploads.
     pub limits: Limits,
-    /// The token that a client must send to write, delete and introduce; if `None`, anybody may.
+    /// A token with all rights. In an open network without one, anybody may write.
     pub write_token: Option<String>,
     /// The node belongs to a closed network.
     pub closed: bool,
+    /// What clients without a token get in a closed network.
+    pub audience: Audience,
+    /// Whether the node takes tokens that come by plain HTTP from public addresses.
+    pub plain_tokens: bool,
     /// How long to wait for clients.
     pub patience: Patience,
 }
@@ -112,6 +130,9 @@ pub struct Context {
     pub reports: Arc<Reports>,
     /// The current time, for people.
     pub wall: fn() -> WallTime,
+    signatures: Arc<auth::Signatures>,
+    /// Counts the tokens that crossed a network unencrypted.
+    plain_tokens: Counter,
     started: Instant,
 }
 
@@ -129,6 +150,8 @@ impl Context {
             scrub: Scrub::default(),
             reports: Arc::default(),
             wall,
+            signatures: Arc::default(),
+            plain_tokens: Counter::default(),
             started: Instant::now(),
         }
     }
@@ -186,6 +209,10 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(invitations::expel);
     routes.add(invitations::expel_owner);
     routes.add(invitations::back_up);
+    routes.add(tokens::issue);
+    routes.add(tokens::list_tokens);
+    routes.add(tokens::revoke);
+    routes.add(tokens::share);
     routes.add(messages::list);
     // Before `messages::one`, which takes any name.
     routes.add(message_stream::follow);
@@ -252,11 +279,17 @@ pub async fn admit<B: MessageBody + 'static>(
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
-    if links::is_payload(request.path()) {
-        return Ok(next.call(request).await?.map_into_left_body());
+    let is_payload = links::is_payload(request.path());
+    let is_private = match auth::admit(request.request()).await {
+        Ok(is_private) => is_private,
+        Err(fault) => {
+            let problem = if is_payload { download::shared(fault) } else { Problem::from(fault) };
+            return Ok(request.error_response(problem).map_into_right_body());
+        }
+    };
+    let mut answer = if is_payload { next.call(request).await? } else { request::head_as_get(request, next).await? };
+    if is_private {
+        answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
     }
-    match auth::may_read(request.request()).await {
-        Ok(()) => Ok(request::head_as_get(request, next).await?.map_into_left_body()),
-        Err(fault) => Ok(request.error_response(Problem::from(fault)).map_into_right_body()),
-    }
+    Ok(answer.map_into_left_body())
 }

@@ -40,6 +40,8 @@ pub(crate) struct BlobRef {
     pub(crate) id: BlobId,
     /// The version that the link names, if any.
     pub(crate) version: Option<VersionId>,
+    /// The query of a shared link.
+    pub(crate) share: Option<String>,
 }
 
 impl FromStr for BlobRef {
@@ -47,7 +49,7 @@ impl FromStr for BlobRef {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if !text.contains("://") {
-            return Ok(Self { node: None, id: parse_id(text)?, version: None });
+            return Ok(Self { node: None, id: parse_id(text)?, version: None, share: None });
         }
         let link = text.split('#').next().unwrap_or_default();
         let (path, query) = link.split_once('?').unwrap_or((link, ""));
@@ -59,9 +61,11 @@ impl FromStr for BlobRef {
             return Err(format!("this is the link of a blob's {name}; leave out /{name}"));
         }
         let version = query.split('&').find_map(|pair| pair.strip_prefix("version="));
+        let share: Vec<_> = query.split('&').filter(|pair| matches!(pair.split_once('='), Some(("until" | "by" | "sig", _)))).collect();
         Ok(Self {
             node: Some(node.parse()?),
             id: parse_id(id)?,
+            share: (!share.is_empty()).then(|| share.join("&")),
             version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_protocol::ids::BadName| bad.to_string())?,
         })
     }

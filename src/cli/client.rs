@@ -5,7 +5,7 @@
 //! 2. A body that is cut short looks like one that ends. So its reader compares its length and its hash with what the
 //!    node announced.
 //! 3. Redirects are not followed: nodes send none, and an upload could not be repeated.
-//! 4. The write token goes to the node named with `--node`, never to the host of a link.
+//! 4. The token goes to the node named with `--node`, never to another host.
 
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ pub(crate) struct Client {
     http: awc::Client,
     pub(crate) node: NodeUrl,
     token: Option<String>,
+    /// The query of a shared link, which goes with every read.
+    share: Option<String>,
     /// How long the head of an answer may take.
     pub(crate) patience: Duration,
 }
@@ -56,22 +58,28 @@ impl Client {
             .disable_redirects()
             .add_default_header((header::USER_AGENT, concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"))))
             .finish();
-        Self { http, node, token, patience: HEAD }
+        Self { http, node, token, share: None, patience: HEAD }
     }
 
-    /// A client of another node, without the token.
+    /// A client of that node. If it is another one, it gets no token.
     pub(crate) fn at(&self, node: &NodeUrl) -> Self {
-        Self { node: node.clone(), token: None, ..self.clone() }
+        Self { node: node.clone(), token: self.token.clone().filter(|_| *node == self.node), ..self.clone() }
     }
 
-    /// A client of the node in the blob's link, or else this client.
+    /// A client that reads the blob: at the node in its link, or else at this client's.
     pub(crate) fn of(&self, blob: &BlobRef) -> Self {
-        blob.node.as_ref().map_or_else(|| self.clone(), |node| self.at(node))
+        self.at(blob.node.as_ref().unwrap_or(&self.node)).sharing(blob)
+    }
+
+    /// The same client with the query of the blob's link, if that is a shared one.
+    pub(crate) fn sharing(self, blob: &BlobRef) -> Self {
+        Self { share: blob.share.clone(), ..self }
     }
 
     /// A request that reads. In a closed network, lists need the token too.
     pub(crate) fn read(&self, path: &str) -> ClientRequest {
-        self.write(Method::GET, path)
+        let joint = if path.contains('?') { '&' } else { '?' };
+        self.write(Method::GET, &self.share.as_ref().map_or_else(|| path.to_owned(), |share| format!("{path}{joint}{share}")))
     }
 
     /// A request that writes, with the token.

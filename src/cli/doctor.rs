@@ -95,6 +95,7 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
         findings.push(members(status.as_ref(), known.as_ref()));
         findings.push(history(status.as_ref(), known.as_ref()));
         findings.extend(bootstraps(status.as_ref()));
+        findings.extend(status.as_ref().ok().and_then(plain_tokens));
     }
     if json {
         let rows: Vec<_> = findings.iter().map(as_json).collect();
@@ -145,6 +146,13 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
             false
         }
     }
+}
+
+/// Warns if tokens have crossed a network unencrypted.
+fn plain_tokens(status: &Value) -> Option<Finding> {
+    let count = status["plain_tokens"].as_u64().filter(|count| *count > 0)?;
+    let remedy = "give the node a certificate or a proxy that has one, and let clients use https://";
+    Some(Finding::warning("tokens", format!("tokens came by plain HTTP, where others can read them (requests: {count})"), remedy))
 }
 
 /// Compares two clocks, both as time since 1970. A date in a header has whole seconds.

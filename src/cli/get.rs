@@ -98,7 +98,7 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     for blob in &blobs {
         let nodes: Vec<Client> = match from.as_slice() {
             [] => vec![client.of(blob)],
-            from => from.iter().map(|node| client.at(node)).collect(),
+            from => from.iter().map(|node| client.at(node).sharing(blob)).collect(),
         };
         match one(screen, &nodes, blob, &destination).await {
             Ok(()) => {}

@@ -1,115 +1,145 @@
 //! Who may do what at this node.
 //!
-//! 1. If the node has a write token, clients must send it to write.
-//! 2. Whoever has the link of a blob may read it.
-//! 3. In a closed network, everything else is for members and for those who may write. Without a token, these are the
-//!    clients on the machine of the node.
+//! 1. In an open network everybody reads. Everybody does the rest too, unless the node has a write token.
+//! 2. In a closed network, the link of a blob opens it. At a private node only a shared link does.
+//! 3. Everything else there needs a right. The write token has all rights; a token or a key pair has those of its grant.
+//! 4. If the node has no write token, a client on its machine that shows nothing has all rights.
+//! 5. Members read the status, and nothing else that needs a right.
+//!
+//! [`admit`] runs before every route and decides about reading. A route that changes something extracts [`MayWrite`],
+//! [`MayDelete`] or [`MayAdmin`] first, so that it reads no byte of a body without the right.
+
+mod allowance;
+mod credentials;
+mod watched;
+mod way;
 
 use std::future::{Ready, ready};
 
 use actix_web::dev::Payload;
 use actix_web::http::Method;
-use actix_web::http::header::{self, HeaderMap, HeaderName};
+use actix_web::http::header;
 use actix_web::web::Data;
-use actix_web::{FromRequest, HttpRequest};
+use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
+use gossip_cdn_protocol::grant::{Grant, Invalid, Right};
 use gossip_cdn_shell::problem::Problem;
-use gossip_cdn_shell::stream::Stream;
 
+pub(super) use self::allowance::Allowance;
+use self::credentials::Credentials;
+pub(super) use self::credentials::{Signatures, share_of};
+pub(super) use self::watched::Watched;
+pub(super) use self::way::FromHere;
 use super::errors::Fault;
-use super::{Context, Settings};
+use super::{Audience, Context, Settings, links};
 use crate::gossip;
 
 /// What everybody may get of a closed network, beside blobs: the page without anything in it, and whether the node works.
 const OPEN: [&str; 4] = ["/", "/healthz", "/openapi.json", "/readyz"];
 
-/// Every route that changes something extracts this first, so that without the token no byte of the body is read.
-pub(super) struct MayWrite;
-
-impl FromRequest for MayWrite {
-    type Error = Problem;
-    type Future = Ready<Result<Self, Problem>>;
-
-    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let Some(context) = request.app_data::<Data<Context>>() else {
-            return ready(Err(Problem::internal("the route has no context")));
-        };
-        ready(may_write(request, context).map(|()| Self).map_err(Problem::from))
-    }
-}
-
-fn may_write(request: &HttpRequest, context: &Context) -> Result<(), Fault> {
-    match &context.settings.write_token {
-        Some(token) if shows(request.headers(), token) => Ok(()),
-        Some(_) => Err(Fault::Unauthorised { wrong: request.headers().contains_key(header::AUTHORIZATION) }),
-        None if context.settings.closed && !is_here(request, &context.settings) => Err(Fault::NotHere),
-        None => Ok(()),
-    }
-}
-
-/// Whether a client may read this.
-pub(super) async fn may_read(request: &HttpRequest) -> Result<(), Fault> {
-    let Some(context) = request.app_data::<Data<Context>>().filter(|context| context.settings.closed) else { return Ok(()) };
-    let path = request.path();
-    let is_open = OPEN.contains(&path) || ["/assets/", "/blobs/", "/gossip/"].iter().any(|start| path.starts_with(start));
-    // Routes that write check that themselves.
-    let reads = [Method::GET, Method::HEAD].contains(request.method());
-    if is_open || !reads {
-        return Ok(());
-    }
-    let allowed = may_write(request, context);
-    match gossip::caller_of(request) {
-        Some(node) if allowed.is_err() && context.driver.admits(node).await? => Ok(()),
-        _ => allowed,
-    }
-}
-
-/// The client is on the machine of this node. Both ends of such a connection have the same address.
+/// Why a client may not do something.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct FromHere;
+pub enum Denial {
+    /// The node of an open network wants its write token.
+    WriteToken {
+        /// Whether the request had another token.
+        wrong: bool,
+    },
+    /// The client shows nothing, and needs that right.
+    NoToken(Right),
+    /// The client shows nothing, and the blob is at a private node.
+    Private,
+    /// Its token or key pair does not hold.
+    Token(Invalid),
+    /// Its shared link does not hold.
+    Link(Invalid),
+    /// Its grant lacks that right.
+    Lacks(Right),
+    /// Its token came unencrypted from a public address.
+    Plain,
+}
 
-impl FromHere {
-    /// Looks at the ends of a connection.
-    pub(super) fn of(connection: &Stream) -> Option<Self> {
-        let (ours, theirs) = (connection.tcp().local_addr().ok()?, connection.tcp().peer_addr().ok()?);
-        (ours.ip() == theirs.ip()).then_some(Self)
+/// What the credentials of a request have proved. A request without credentials has none.
+#[derive(Debug, Clone, Copy)]
+enum Pass {
+    WriteToken,
+    Granted(Grant),
+    Denied(Denial),
+}
+
+macro_rules! extractor {
+    ($name:ident, $right:ident) => {
+        /// Proves that the client has the right in its name.
+        pub(super) struct $name;
+
+        impl FromRequest for $name {
+            type Error = Problem;
+            type Future = Ready<Result<Self, Problem>>;
+
+            fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+                let Some(context) = request.app_data::<Data<Context>>() else {
+                    return ready(Err(Problem::internal("the route has no context")));
+                };
+                ready(may(request, &context.settings, Right::$right).map(|()| Self).map_err(|denial| Fault::from(denial).into()))
+            }
+        }
+    };
+}
+
+extractor!(MayRead, Read);
+extractor!(MayWrite, Write);
+extractor!(MayDelete, Delete);
+extractor!(MayAdmin, Admin);
+
+/// Whether the client has a right.
+fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), Denial> {
+    let is_guarded = settings.write_token.is_some();
+    if !settings.closed {
+        let has_token = || Credentials::of(request.headers()).is_some_and(|shown| shown.are(settings.write_token.as_deref()));
+        let wrong = request.headers().contains_key(header::AUTHORIZATION);
+        return if right == Right::Read || !is_guarded || has_token() { Ok(()) } else { Err(Denial::WriteToken { wrong }) };
+    }
+    let is_open = settings.audience == Audience::Everybody && (right == Right::Read || right != Right::Admin && !is_guarded);
+    match request.extensions().get::<Pass>() {
+        _ if is_open => Ok(()),
+        Some(Pass::WriteToken) => Ok(()),
+        Some(Pass::Granted(grant)) => grant.rights.allow(right).then_some(()).ok_or(Denial::Lacks(right)),
+        Some(Pass::Denied(denial)) => Err(*denial),
+        None if !is_guarded && way::is_here(request, settings) => Ok(()),
+        None => Err(Denial::NoToken(right)),
     }
 }
 
-/// Whether the client is on this machine, and no proxy there that passes on what others send. A proxy says so itself, or
-/// the operator has with `--public-url`.
-fn is_here(request: &HttpRequest, settings: &Settings) -> bool {
-    let of_proxy = |name: &HeaderName| {
-        [header::FORWARDED, header::VIA].contains(name)
-            || ["x-forwarded-", "x-real-ip"].iter().any(|start| name.as_str().starts_with(start))
-    };
-    request.conn_data::<FromHere>().is_some() && settings.public_url.is_none() && !request.headers().keys().any(of_proxy)
+/// The grant that a request has proved.
+fn grant_of(request: &HttpRequest) -> Option<Grant> {
+    if let Some(Pass::Granted(grant)) = request.extensions().get() { Some(*grant) } else { None }
 }
 
-fn shows(headers: &HeaderMap, token: &str) -> bool {
-    let Some(value) = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()) else { return false };
-    let Some((scheme, shown)) = value.split_once(' ') else { return false };
-    // Compares hashes of equal length, which blake3 does in constant time. So the time tells neither the token nor its
-    // length.
-    scheme.eq_ignore_ascii_case("bearer") && blake3::hash(shown.trim().as_bytes()) == blake3::hash(token.as_bytes())
-}
-
-#[cfg(test)]
-mod tests {
-    use actix_web::http::header::HeaderValue;
-
-    use super::*;
-
-    #[test]
-    fn only_the_token_as_a_bearer_is_taken() {
-        let shown = |value: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::AUTHORIZATION, HeaderValue::from_str(value).unwrap());
-            shows(&headers, "secret")
-        };
-        assert!(shown("Bearer secret") && shown("bearer  secret"));
-        for other in ["", "Bearer", "Bearer ", "Bearer secre", "Bearer secret2", "Basic secret", "secret"] {
-            assert!(!shown(other), "{other}");
+/// Checks the credentials of a request in a closed network, and refuses a read that the client may not do. Returns
+/// whether the answer is a blob's that shared caches must not keep.
+pub(super) async fn admit(request: &HttpRequest) -> Result<bool, Fault> {
+    let Some(context) = request.app_data::<Data<Context>>().filter(|context| context.settings.closed) else { return Ok(false) };
+    let (path, reads) = (request.path(), [Method::GET, Method::HEAD].contains(request.method()));
+    let linked = links::opened_blob(path).filter(|_| reads);
+    if let Some(blob) = linked {
+        if let Some(share) = share_of(request)? {
+            credentials::check_share(context, blob.parse()?, share).await?.map_err(Denial::Link)?;
+            return Ok(true);
         }
-        assert!(!shows(&HeaderMap::new(), "secret"));
+        if context.settings.audience != Audience::Private {
+            return Ok(false);
+        }
+    }
+    if let Some(shown) = Credentials::of(request.headers()) {
+        let pass = if way::may_carry_tokens(request, context) { shown.check(context).await? } else { Pass::Denied(Denial::Plain) };
+        request.extensions_mut().insert(pass);
+    }
+    if !reads || OPEN.contains(&path) || ["/assets/", "/gossip/"].iter().any(|start| path.starts_with(start)) {
+        return Ok(false);
+    }
+    match (may(request, &context.settings, Right::Read), gossip::caller_of(request)) {
+        (Ok(()), _) => Ok(linked.is_some()),
+        (Err(_), Some(node)) if path == "/status" && context.driver.admits(node).await? => Ok(false),
+        (Err(Denial::NoToken(_)), _) if linked.is_some() => Err(Denial::Private.into()),
+        (Err(denial), _) => Err(denial.into()),
     }
 }

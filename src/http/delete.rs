@@ -5,7 +5,7 @@ use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_shell::problem::Problem;
 
-use super::auth::MayWrite;
+use super::auth::MayDelete;
 use super::errors::Fault;
 use super::{Context, upload};
 
@@ -17,7 +17,7 @@ use super::{Context, upload};
         (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}")]
 pub(super) async fn delete(
-    _may: MayWrite,
+    _may: MayDelete,
     request: HttpRequest,
     id: Path<String>,
     context: Data<Context>,
@@ -33,7 +33,7 @@ pub(super) async fn delete(
         (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}/{name}")]
 pub(super) async fn delete_named(
-    _may: MayWrite,
+    _may: MayDelete,
     request: HttpRequest,
     path: Path<(String, String)>,
     context: Data<Context>,

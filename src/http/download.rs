@@ -119,7 +119,7 @@ pub(super) async fn index(id: Path<String>, context: Data<Context>) -> Result<Ht
 }
 
 /// Lets scripts of other origins read the error.
-fn shared(fault: Fault) -> Problem {
+pub(super) fn shared(fault: Fault) -> Problem {
     Problem::from(fault).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED)
 }
 

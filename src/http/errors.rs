@@ -5,15 +5,19 @@ use std::io;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_protocol::grant::Invalid;
+use gossip_cdn_protocol::grant::ledger::{LedgerFault, MAX_COUNTING, MAX_CURRENT};
 use gossip_cdn_protocol::history::message::{MAX_BODY, MessageId};
 use gossip_cdn_protocol::ids::BadName;
 use gossip_cdn_protocol::io::{AdoptFault, ForgetFault, SayFault, WriteFault};
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault, VersionId};
+use gossip_cdn_shell::map::rfc3339;
 use gossip_cdn_shell::problem::Problem;
 use gossip_cdn_store::ListFault;
 use rustix::io::Errno;
 
 use super::Context;
+use super::auth::Denial;
 use super::body::{Body, GivenUp};
 use super::conditional::entity_tag;
 use super::patience::Patience;
@@ -69,11 +73,12 @@ pub enum Fault {
     NoRoom,
     /// No holder of the payload could be reached.
     NoHolder,
-    /// The request does not have the write token.
-    Unauthorised {
-        /// Whether the request had another token.
-        wrong: bool,
-    },
+    /// The client may not do that.
+    Denied(Denial),
+    /// A token was not issued, revoked or charged.
+    Ledger(LedgerFault),
+    /// An open network has neither tokens nor shared links.
+    OpenNetwork,
     /// No member of that id is known.
     UnknownMember(NodeId),
     /// The member is alive or suspect, so it cannot be forgotten.
@@ -84,8 +89,6 @@ pub enum Fault {
     NoOwnerKey,
     /// Only another owner can do that, as the text explains.
     OtherOwner(&'static str),
-    /// The client is on another machine, and the node has no write token that it could show.
-    NotHere,
     /// The node at that address refused this one.
     OtherCluster(String),
     /// This node is taking another key.
@@ -215,14 +218,14 @@ impl Fault {
                 60,
             ),
             Self::NoHolder => unavailable("no-holder", "This node does not have the payload yet and cannot reach a node that has it.", 2),
-            Self::Unauthorised { wrong } => {
-                let detail = if wrong {
-                    "That is not this node's write token. It is the text in the file that --write-token names."
-                } else {
-                    "This request needs the node's write token: Authorization: Bearer <token>."
-                };
-                Problem::new(StatusCode::UNAUTHORIZED, "token", detail).header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\"")
-            }
+            Self::Denied(denial) => of_denial(denial),
+            Self::Ledger(fault) => of_ledger(fault),
+            Self::OpenNetwork => Problem::new(
+                StatusCode::CONFLICT,
+                "open-network",
+                "This network is open: anybody can join it with a node and read everything, so it has no tokens and no links that end. \
+                 Found a closed one with `gossip-cdn node --closed`.",
+            ),
             Self::UnknownMember(member) => Problem::new(
                 StatusCode::NOT_FOUND,
                 "unknown-member",
@@ -245,12 +248,6 @@ impl Fault {
                  joined with the text of `gossip-cdn key backup`. To an open network every node can come.",
             ),
             Self::OtherOwner(detail) => Problem::new(StatusCode::FORBIDDEN, "other-owner", detail),
-            Self::NotHere => Problem::new(
-                StatusCode::FORBIDDEN,
-                "not-here",
-                "That needs the write token, and this node has none: start it with --write-token. Clients on its own machine may \
-                 also do it without one, unless a proxy passes them on or the node has a --public-url.",
-            ),
             Self::OtherCluster(detail) => {
                 Problem::new(StatusCode::CONFLICT, "other-cluster", format!("The node cannot be introduced: {detail}."))
             }
@@ -279,6 +276,101 @@ impl Fault {
             )
             .private(error),
         }
+    }
+}
+
+fn of_denial(denial: Denial) -> Problem {
+    let unauthorised =
+        |kind, detail: &str| Problem::new(StatusCode::UNAUTHORIZED, kind, detail).header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\"");
+    let forbidden = |kind, detail: &str| Problem::new(StatusCode::FORBIDDEN, kind, detail);
+    match denial {
+        Denial::WriteToken { wrong: true } => {
+            unauthorised("token", "That is not this node's write token. It is the text in the file that --write-token names.")
+        }
+        Denial::WriteToken { wrong: false } => {
+            unauthorised("token", "This request needs the node's write token: Authorization: Bearer <token>.")
+        }
+        Denial::NoToken(right) => {
+            let detail = format!(
+                "This request needs a token with the {} right: Authorization: Bearer <token>. The operator makes one with `gossip-cdn \
+                 token`: with the node's --write-token, or on its machine if it has neither that nor a --public-url.",
+                right.name()
+            );
+            unauthorised("token", &detail)
+        }
+        Denial::Private => unauthorised("token", "The blobs of this node are private. Ask for a shared link, or send a token."),
+        Denial::Token(Invalid::Garbled) => unauthorised("token", "That is not a valid token. Check that you have copied all of it."),
+        Denial::Token(Invalid::Foreign) => unauthorised(
+            "token-foreign",
+            "This token is from another network or another owner. Use it at their nodes, or ask for one for this node.",
+        ),
+        Denial::Token(Invalid::Expired(at)) => {
+            unauthorised("token-expired", &format!("This token expired at {}. Ask for a new one.", rfc3339(at)))
+        }
+        Denial::Token(Invalid::Revoked) => unauthorised("token-revoked", "This token was revoked. Ask for a new one."),
+        Denial::Token(Invalid::IssuerExpelled) => {
+            unauthorised("token-ended", "The node that issued this token was expelled. Ask for a new one.")
+        }
+        Denial::Token(Invalid::Exposed) => {
+            unauthorised("token-ended", "This key pair has ended, because a node that knew its secret was expelled. Ask for a new one.")
+        }
+        Denial::Token(Invalid::UnknownPair) => {
+            unauthorised("token", "This node knows no such access key and secret. Check both, and that they are for this owner's nodes.")
+        }
+        Denial::Link(Invalid::Expired(at)) => {
+            forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
+        }
+        Denial::Link(Invalid::Foreign) => {
+            forbidden("link-foreign", "This link is from another network or another owner. Open it at one of their nodes.")
+        }
+        Denial::Link(Invalid::IssuerExpelled) => {
+            forbidden("link-ended", "The node that made this link was expelled. Ask its sender for a new one.")
+        }
+        Denial::Link(_) => forbidden("link", "This link is not valid. Check that you have copied all of it."),
+        Denial::Lacks(right) => forbidden("right", &format!("This token lacks the {} right. Ask for one that has it.", right.name())),
+        Denial::Plain => forbidden(
+            "plain-token",
+            "This token came by plain HTTP from a public address, so others could read it. Replace it and use https://, or start the \
+             node with --plain-tokens.",
+        ),
+    }
+}
+
+fn of_ledger(fault: LedgerFault) -> Problem {
+    match fault {
+        LedgerFault::Full => Problem::new(
+            StatusCode::CONFLICT,
+            "too-many-tokens",
+            format!("{MAX_CURRENT} tokens have not expired yet, revoked ones included. Use one that is valid, or wait until one expires."),
+        ),
+        LedgerFault::Unknown => Problem::new(
+            StatusCode::NOT_FOUND,
+            "unknown-token",
+            "This node knows no token with that id. Check `gossip-cdn tokens`, or ask the node that issued it.",
+        ),
+        LedgerFault::Spent(left) => Problem::new(
+            StatusCode::FORBIDDEN,
+            "token-spent",
+            format!("This token may upload only {left} more bytes; nothing was published. Ask for a new one."),
+        ),
+        LedgerFault::TooManyNodes => Problem::new(
+            StatusCode::FORBIDDEN,
+            "token-spread",
+            format!("A token with a limit of bytes can upload to {MAX_COUNTING} nodes. Use one of those that it has used before."),
+        ),
+        LedgerFault::Store(fault) => Fault::Store(fault).problem(),
+    }
+}
+
+impl From<Denial> for Fault {
+    fn from(denial: Denial) -> Self {
+        Self::Denied(denial)
+    }
+}
+
+impl From<LedgerFault> for Fault {
+    fn from(fault: LedgerFault) -> Self {
+        Self::Ledger(fault)
     }
 }
 

@@ -1,12 +1,13 @@
 //! Changes at this node as server-sent events. They are hints for live views; the other routes give the present state.
 
 use actix_web::web::Data;
-use actix_web::{HttpResponse, get};
+use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_shell::events::Event;
 use gossip_cdn_shell::problem::Problem;
 use serde::Serialize;
 
 use super::Context;
+use super::auth::Watched;
 use crate::driver::Change;
 
 /// The data of an event. An event has the name of its schema, in lower case.
@@ -56,8 +57,8 @@ pub(super) enum Shown {
         of its blob. If a reader falls 4096 events behind or reads nothing for ten seconds, it gets the event dropped, with the reason, \
         and the stream ends.")))]
 #[get("/events")]
-pub(super) async fn events(context: Data<Context>) -> Result<HttpResponse, Problem> {
-    Ok(context.streams.open(context.driver.changes().listen(event)))
+pub(super) async fn events(request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    Ok(context.streams.open(Watched::new(context.driver.changes().listen(event), &request, &context)))
 }
 
 fn event(change: &Change) -> Event {

@@ -10,6 +10,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Context;
+use super::auth::share_of;
 use super::errors::Fault;
 use super::links::{link, origin_of};
 
@@ -56,7 +57,7 @@ pub(super) async fn holders(id: Path<String>, context: Data<Context>) -> Result<
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
 }
 
-/// Shows the link of a blob as a QR code.
+/// Shows the link of a blob as a QR code. With the query of a shared link, it shows that link.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
     responses((status = 200, description = "The link as a QR code", body = String, content_type = "image/svg+xml"),
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
@@ -64,7 +65,8 @@ pub(super) async fn holders(id: Path<String>, context: Data<Context>) -> Result<
 #[get("/blobs/{id}/qr")]
 pub(super) async fn qr(request: HttpRequest, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let blob = live(&context, &id).await?;
-    let code = QrCode::new(link(&origin_of(&request, &context.settings), blob, None)).map_err(Problem::internal)?;
+    let query = share_of(&request).map_err(Fault::from)?.map(|share| format!("?{share}")).unwrap_or_default();
+    let code = QrCode::new(link(&origin_of(&request, &context.settings), blob, None) + &query).map_err(Problem::internal)?;
     let image = code.render::<svg::Color<'_>>().min_dimensions(256, 256).build();
     Ok(HttpResponse::Ok()
         .content_type("image/svg+xml")

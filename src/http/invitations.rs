@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Context;
-use super::auth::MayWrite;
+use super::auth::MayAdmin;
 use super::errors::Fault;
 
 /// How long an invitation lasts if the request does not say.
@@ -60,10 +60,10 @@ struct KeyBackup {
 #[utoipa::path(tag = "node", params(InvitationQuery), responses(
     (status = 201, description = "The invitation", body = InvitationShown),
     (status = 400, description = "No node, or a time beyond ten years", content_type = "application/problem+json"),
-    (status = 403, description = "The client is on another machine, and the node has no write token", content_type = "application/problem+json"),
+    (status = 403, description = "The token lacks the admin right", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/invitations")]
-pub(super) async fn invite(_may: MayWrite, query: Query<InvitationQuery>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let (nodes, span) = (query.nodes.unwrap_or(1), query.seconds.map_or(USUAL, Duration::from_secs));
     if nodes == 0 || span.is_zero() || span > LONGEST {
         return Err(Fault::Bad("bad-invitation", "nodes must be at least 1, and seconds 1 to ten years.".to_owned()).into());
@@ -95,7 +95,7 @@ pub(super) async fn invite(_may: MayWrite, query: Query<InvitationQuery>, contex
     (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or is the member itself", content_type = "application/problem+json")))]
 #[post("/members/{id}/expel")]
-pub(super) async fn expel(_may: MayWrite, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn expel(_may: MayAdmin, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let id: NodeId = id.parse().map_err(Fault::from)?;
     let (key, members) = (owner_key(&context)?, members(&context).await?);
     let member = members.iter().find(|member| member.id == id).ok_or(Fault::UnknownMember(id))?;
@@ -112,7 +112,7 @@ pub(super) async fn expel(_may: MayWrite, id: Path<String>, context: Data<Contex
     (status = 403, description = "This node does not belong to the founder", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/owners/{name}/expel")]
-pub(super) async fn expel_owner(_may: MayWrite, name: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn expel_owner(_may: MayAdmin, name: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let (key, members) = (owner_key(&context)?, members(&context).await?);
     // Two invitations for one name make two guests.
     let guests: BTreeMap<_, _> = members.iter().filter(|member| is_of(member, &name)).map(|member| (member.owner(), member)).collect();
@@ -130,7 +130,7 @@ pub(super) async fn expel_owner(_may: MayWrite, name: Path<String>, context: Dat
     (status = 200, description = "The key", body = KeyBackup),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/key/backup")]
-pub(super) async fn back_up(_may: MayWrite, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn back_up(_may: MayAdmin, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let key = owner_key(&context)?.backup(addresses(members(&context).await?.iter())).to_string();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(KeyBackup { key }))
 }

@@ -36,6 +36,13 @@ pub(super) fn is_payload(path: &str) -> bool {
     rest.split_once('/').is_none_or(|(_, name)| !name.is_empty() && !BESIDE.contains(&name))
 }
 
+/// The id in a path that the link of a blob opens. That is all of the blob but its holders, which are members.
+pub(super) fn opened_blob(path: &str) -> Option<&str> {
+    let rest = path.strip_prefix("/blobs/")?;
+    let (id, name) = rest.split_once('/').unwrap_or((rest, ""));
+    (name != "holders").then_some(id)
+}
+
 /// The base URL of links: the public one if the operator set it, else the one that the client uses, else the node's own
 /// address.
 pub(super) fn origin_of(request: &HttpRequest, settings: &Settings) -> String {

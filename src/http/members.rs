@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Context;
-use super::auth::MayWrite;
+use super::auth::MayAdmin;
 use super::errors::Fault;
 use super::network::before;
 
@@ -75,7 +75,7 @@ pub(super) async fn members(context: Data<Context>) -> Result<HttpResponse, Prob
     (status = 400, description = "Not a base URL, or the server there is not a node", content_type = "application/problem+json"),
     (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json")))]
 #[post("/members")]
-pub(super) async fn introduce(_may: MayWrite, introduction: Json<Introduction>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let given = introduction.into_inner().address;
     let address = given.strip_suffix('/').unwrap_or(&given).to_owned();
     if !is_base_url(&address) {
@@ -107,7 +107,7 @@ pub(super) async fn introduce(_may: MayWrite, introduction: Json<Introduction>, 
     (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
     (status = 409, description = "The member is alive or suspect, or is this node", content_type = "application/problem+json")))]
 #[delete("/members/{id}")]
-pub(super) async fn forget(_may: MayWrite, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn forget(_may: MayAdmin, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let id = id.parse::<NodeId>().map_err(Fault::from)?;
     let forgotten = context.driver.forget(id).await.map_err(Fault::from)?;
     forgotten.map_err(|fault| Fault::of_forgetting(fault, id))?;

@@ -19,6 +19,7 @@ use serde::Deserialize;
 use tokio::sync::watch;
 
 use super::Context;
+use super::auth::Watched;
 use super::errors::Fault;
 use super::messages::{MessageShown, index_of};
 
@@ -49,7 +50,7 @@ pub(super) async fn follow(request: HttpRequest, start: Query<Start>, context: D
         None => context.driver.history().await.map_err(Fault::from)?.map_or(0, |history| history.size().messages),
     };
     let history = Following { store: context.store.clone(), delivered: context.driver.delivered(), me, after, page: VecDeque::new() };
-    Ok(context.streams.open(history))
+    Ok(context.streams.open(Watched::new(history, &request, &context)))
 }
 
 /// The history after a cursor.

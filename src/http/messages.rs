@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Context;
-use super::auth::MayWrite;
+use super::auth::{Allowance, MayAdmin, MayWrite};
 use super::body::{self, Body as Incoming};
 use super::errors::{Fault, refuse_upload};
 use super::media::{essence, media_type};
@@ -192,9 +192,10 @@ pub(super) async fn say(
         return Err(Fault::MessageTooLarge.into());
     }
     let patience = context.settings.patience;
+    let mut allowance = Allowance::of(&request, &context, 0).await?;
     let incoming = Incoming::new(body, patience);
     let body = match read(incoming.clone(), patience).await {
-        Ok(body) => Body::of(body),
+        Ok(body) => Body::of(allowance.take(body)?),
         Err(fault) => return Ok(refuse_upload(&request, fault, incoming)),
     };
     if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
@@ -203,6 +204,7 @@ pub(super) async fn say(
     if !context.store.has_room(0) {
         return Err(Fault::DiskFull.into());
     }
+    allowance.charge(&context).await?;
     let said = context.driver.say(Say { channel, media_type, body, wait }).await.map_err(Fault::of_saying)?;
     let (delivered, order) = match said.standing {
         Standing::Pending => (false, None),
@@ -318,7 +320,7 @@ pub(super) async fn one(id: Path<String>, context: Data<Context>) -> Result<Http
     (status = 404, description = "This node has met no node of that history", content_type = "application/problem+json"),
     (status = 409, description = "The node left that history before", content_type = "application/problem+json")))]
 #[put("/messages/history/{id}")]
-pub(super) async fn adopt(_may: MayWrite, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn adopt(_may: MayAdmin, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let bad = |_| Fault::Bad("bad-name", "The id of a history is a GUID, as /status shows it.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     match context.driver.adopt_history(id).await {

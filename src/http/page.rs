@@ -3,6 +3,7 @@
 //!
 //! 1. Names and types come from strangers, so all text enters the page through [`Text`].
 //! 2. The page runs only the embedded modules ([`gossip_cdn_shell::page`]), which together have less than 150 KB.
+//! 3. A client that may not read gets the page without anything of the network in it.
 
 use std::fmt::Display;
 
@@ -14,11 +15,12 @@ use gossip_cdn_shell::page::{Page, Size, Text};
 use gossip_cdn_shell::problem::Problem;
 use gossip_cdn_store::{ListQuery, Order};
 
-use super::Context;
+use super::auth::MayRead;
 use super::described::Described;
 use super::errors::Fault;
 use super::links::origin_of;
 use super::list::describe;
+use super::{Audience, Context};
 
 /// How many blobs the page shows.
 const NEWEST: usize = 20;
@@ -31,26 +33,40 @@ const SCRIPT: &str = "node.js";
 /// The files of the page.
 pub(super) const ASSETS: Assets = Assets(gossip_cdn_shell::assets!("../web":
     "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js" "marks.js"
-    "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "spread.js" "texts.js" "uploads.js"));
+    "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "share.js" "spread.js" "texts.js" "uploads.js"));
+
+/// The content for a client that may not read.
+const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node belongs to a closed network. Its page needs a token, and scripts \
+                      to send it.</p>";
 
 const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 
 /// Shows the node's page.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
-pub(super) async fn page(request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let status = context.driver.status().await.map_err(Fault::from)?;
-    let members = context.driver.members().await.map_err(Fault::from)?;
-    let query = ListQuery { order: Order::Newest, limit: NEWEST, ..ListQuery::default() };
-    let list = context.store.list(&query).map_err(Fault::from)?;
-    let (origin, now) = (origin_of(&request, &context.settings), (context.wall)());
-    let blobs: Vec<Described> = list.entries.iter().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
-    let body =
-        [head(&status, context.store.usage().live_blobs), form(&context, &origin), newest(&blobs, list.next.is_some()), people(&members)];
+pub(super) async fn page(may_read: Option<MayRead>, request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let (settings, origin) = (&context.settings, origin_of(&request, &context.settings));
+    let content = if may_read.is_some() { content(&context, &origin).await? } else { LOCKED.to_owned() };
+    // The modules read this.
+    let audience = match settings.audience {
+        _ if !settings.closed => "",
+        Audience::Private => "<div hidden data-audience=\"private\"></div>",
+        Audience::Links | Audience::Everybody => "<div hidden data-audience=\"links\"></div>",
+    };
     let host = origin.split_once("://").map_or(origin.as_str(), |(_, host)| host);
-    let whose = format!("{} · {host}", status.cluster);
-    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &body.concat(), foot: FOOT };
+    let whose = format!("{} · {host}", settings.cluster);
+    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + audience), foot: FOOT };
     Ok(page.respond(ASSETS, HttpResponse::Ok()))
+}
+
+async fn content(context: &Context, origin: &str) -> Result<String, Fault> {
+    let (status, members) = (context.driver.status().await?, context.driver.members().await?);
+    let list = context.store.list(&ListQuery { order: Order::Newest, limit: NEWEST, ..ListQuery::default() })?;
+    let now = (context.wall)();
+    let blobs: Vec<Described> = list.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
+    let parts =
+        [head(&status, context.store.usage().live_blobs), form(context, origin), newest(&blobs, list.next.is_some()), people(&members)];
+    Ok(parts.concat())
 }
 
 /// The answer to a form: a page with the links.

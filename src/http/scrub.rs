@@ -10,7 +10,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Context;
-use super::auth::MayWrite;
+use super::auth::MayAdmin;
 
 /// The progress of the running scrub, or the result of the last one.
 #[derive(Debug, Serialize, ToSchema)]
@@ -43,7 +43,7 @@ impl From<ScrubState> for ScrubShown {
 #[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /status shows its progress", body = ScrubShown),
     (status = 401, description = "The write token is missing or wrong", content_type = "application/problem+json")))]
 #[post("/scrub")]
-pub(super) async fn scrub(_may: MayWrite, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn scrub(_may: MayAdmin, context: Data<Context>) -> Result<HttpResponse, Problem> {
     context.scrub.start();
     Ok(HttpResponse::Accepted().insert_header(("Cache-Control", "no-store")).json(ScrubShown::from(context.scrub.state())))
 }

@@ -36,8 +36,12 @@ struct StatusShown {
     version: &'static str,
     /// The number of its life.
     incarnation: u64,
-    /// Whether this request may write: it has the write token, or the node needs none.
+    /// Whether this request may write: it has a token that may, or the node needs none.
     may_write: bool,
+    /// Requests whose token crossed a network unencrypted.
+    plain_tokens: u64,
+    /// Signatures of tokens and shared links that this node had to verify.
+    signatures_verified: u64,
     /// Seconds since it started.
     uptime: u64,
     /// Records, tombstones included.
@@ -278,6 +282,8 @@ pub(super) async fn status(may_write: Option<MayWrite>, context: Data<Context>) 
         version: env!("CARGO_PKG_VERSION"),
         incarnation: told.incarnation,
         may_write: may_write.is_some(),
+        plain_tokens: context.plain_tokens.get(),
+        signatures_verified: context.signatures.verified.get(),
         uptime: context.started.elapsed().as_secs(),
         records: told.root.count,
         blobs: usage.live_blobs,

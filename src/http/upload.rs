@@ -16,7 +16,7 @@ use gossip_cdn_protocol::version::MAX_TEXT;
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, VersionId, wire};
 use serde::Deserialize;
 
-use super::auth::MayWrite;
+use super::auth::{Allowance, MayWrite};
 use super::body::Body;
 use super::described::Described;
 use super::disposition::clean_name;
@@ -217,14 +217,16 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
 
     let length = content_length(headers).unwrap_or_default();
     context.blobs.check_size(length)?;
+    let mut allowance = Allowance::of(request, context, length).await?;
     let permit = context.blobs.admit(length)?;
     let patience = context.settings.patience;
     let bytes = (&mut body).map_err(|error| body::cut(error, patience)).inspect_ok(|bytes| detector.read(bytes));
-    let stored = context.blobs.receive(bytes).await?;
+    let stored = context.blobs.receive(bytes.map(|chunk| allowance.take(chunk?))).await?;
     drop(permit);
     if !expected.is_met_by(stored.sha256) {
         return Err(Fault::Digest);
     }
+    allowance.charge(context).await?;
     let written = context
         .blobs
         .publish(target.blob, vec![Arrived { stored, media_type: detector.media_type(), file_name }], condition, copies)
@@ -239,10 +241,12 @@ async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, bod
     let condition = condition(headers, context, None)?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let patience = context.settings.patience;
+    // The length of a form is more than that of its files.
+    let mut allowance = Allowance::of(request, context, 0).await?;
     let permit = context.blobs.admit(content_length(headers).unwrap_or_default())?;
 
     let mut body = if expected.is_empty() { body } else { body.digested() };
-    let arrived = files(context, Multipart::new(headers, body.clone())).await?;
+    let arrived = files(context, Multipart::new(headers, body.clone()), &mut allowance).await?;
     body.finish(patience).await?;
     if body.digest().is_some_and(|found| !expected.is_met_by(found)) {
         return Err(Fault::Digest);
@@ -251,12 +255,13 @@ async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, bod
     if arrived.is_empty() {
         return Err(Fault::Bad("no-file", "The form has no file: none of its parts has a file name.".to_owned()));
     }
+    allowance.charge(context).await?;
     let written = context.blobs.publish(None, arrived, condition, copies).await?;
     Ok(answer(request, context, &written, query))
 }
 
 /// Receives every file of a form; other fields are read and dropped.
-async fn files(context: &Context, mut form: Multipart) -> Result<Vec<Arrived>, Fault> {
+async fn files(context: &Context, mut form: Multipart, allowance: &mut Allowance) -> Result<Vec<Arrived>, Fault> {
     let patience = context.settings.patience;
     let mut arrived = Vec::new();
     while let Some(mut field) = form.try_next().await.map_err(|error| body::bad_form(error, patience))? {
@@ -273,7 +278,7 @@ async fn files(context: &Context, mut form: Multipart) -> Result<Vec<Arrived>, F
         let declared = content_type(field.headers())?.filter(|text| essence(text) != BYTES);
         let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
         let bytes = (&mut field).map_err(|error| body::bad_form(error, patience)).inspect_ok(|bytes| detector.read(bytes));
-        let stored = context.blobs.receive(bytes).await?;
+        let stored = context.blobs.receive(bytes.map(|chunk| allowance.take(chunk?))).await?;
         if !expected.is_met_by(stored.sha256) {
             return Err(Fault::Digest);
         }

@@ -2,10 +2,13 @@
 
 import { general } from './texts.js';
 
+/** Which links open a blob in a closed network: 'links' for all, 'private' for shared ones. Undefined in an open network. */
+export const audience = document.querySelector('[data-audience]')?.dataset.audience;
+
 let token = sessionStorage.getItem('token') ?? '';
 let askForToken = async () => null;
 
-/** How the page asks for the node's write token when the node wants one. */
+/** How the page asks for a token. `ask` hears why the one before was refused, if there was one. */
 export const onToken = (ask) => { askForToken = ask; };
 
 /** A request that was refused, with what the node said about it. */
@@ -34,17 +37,18 @@ let asking = null;
 let declined = false;
 
 /** Asks for a token, once for all that need one at the same time. Resolves to whether one was given. */
-const newToken = () => (asking ??= (async () => {
-  const given = await askForToken(token !== '');
+const newToken = (why) => (asking ??= (async () => {
+  const given = await askForToken(token && why);
   declined = !given;
   if (!given) return false;
-  token = given;
+  token = given.trim();
   sessionStorage.setItem('token', token);
   return true;
 })().finally(() => { asking = null; }));
 
 /** Sends a request and gives the answer, whatever its headers; throws what stands above. */
 export async function ask(path, options = {}) {
+  const sent = token;
   let answer;
   try {
     answer = await fetch(path, { ...options, headers: headers(options.headers), cache: 'no-store' });
@@ -52,10 +56,12 @@ export async function ask(path, options = {}) {
     if (error.name === 'AbortError') throw error;
     throw new Unreachable(error.message);
   }
+  if (answer.ok) return answer;
+  const refused = refusal(answer.status, await answer.text());
+  const wantsToken = answer.status === 401 || refused.kind.endsWith(':right');
   // A page that shows what happens asks again and again, so people are asked for a token only until they decline.
-  if (answer.status === 401 && (options.method || !declined) && await newToken()) return ask(path, options);
-  if (!answer.ok) throw refusal(answer.status, await answer.text());
-  return answer;
+  if (wantsToken && (token !== sent || ((options.method || !declined) && await newToken(refused.message)))) return ask(path, options);
+  throw refused;
 }
 
 export const read = async (path, options) => (await ask(path, options)).json();
@@ -68,7 +74,7 @@ export const credentials = async () => (token || !(await mayWrite()) ? '-H "Auth
 
 /** Asks for the token that is missing, before anything large is sent in vain. */
 async function admitted() {
-  while (!(await mayWrite())) if (!(await newToken())) throw new Refused(401, { detail: general.noToken });
+  while (!(await mayWrite())) if (!(await newToken(general.mayNotWrite))) throw new Refused(401, { detail: general.noToken });
 }
 
 /** Uploads a file as a new blob, or in place of `old`, which keeps its name. `progress` hears how many bytes went; the result has `done`, a promise, and `cancel`. */
@@ -94,7 +100,10 @@ export function upload(file, progress, old) {
   const attempt = async () => {
     await admitted();
     if (cancelled) throw new DOMException('cancelled', 'AbortError');
-    return once();
+    return once().catch(async (error) => {
+      if (error.kind?.endsWith(':token-spent') && await newToken(error.message)) return attempt();
+      throw error;
+    });
   };
   return { done: attempt(), cancel: () => { cancelled = true; request.abort(); } };
 }

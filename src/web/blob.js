@@ -1,6 +1,6 @@
 // One blob: what it is, what is in it, where it is.
 
-import { ask, credentials, read } from './api.js';
+import { ask, audience, credentials, read } from './api.js';
 import { code as picture } from './code.js';
 import { confirmed, copyButton, h, show, toast } from './dom.js';
 import { brief, called, date, host, size } from './format.js';
@@ -8,6 +8,7 @@ import { calmly, follow } from './live.js';
 import { mark } from './marks.js';
 import { notice, problem, why } from './notices.js';
 import { preview } from './preview.js';
+import { shareButton } from './share.js';
 import { holders, spreadMeter } from './spread.js';
 import { blob as texts, blobs, general, spread } from './texts.js';
 import { section as uploads, take } from './uploads.js';
@@ -62,11 +63,11 @@ export function blobView(place, id) {
       take([file], blob);
     });
     const code = h('details', null, h('summary', null, blobs.qr));
-    code.addEventListener('toggle', () => { if (code.open && !code.querySelector('img')) code.append(...picture(blob)); });
+    code.addEventListener('toggle', () => { if (code.open && code.childElementCount === 1) code.append(...picture(blob)); });
     show(body,
       h('div', { className: 'title' }, h('h1', { tabIndex: -1 }, name), meter.element),
       found.versions.length > 1 ? h('p', { className: 'warning' }, texts.conflict(found.versions.length), ' ', h('a', { href: `#/conflicts/${id}` }, texts.compare)) : null,
-      h('div', { className: 'row' }, copyButton(blob.url, blobs.copyLink, ''),
+      h('div', { className: 'row' }, copyButton(blob.url, blobs.copyLink, ''), shareButton(blob),
         h('a', { className: 'button', href: `/blobs/${id}`, target: '_blank', rel: 'noopener' }, blobs.open),
         h('a', { className: 'button', href: `/blobs/${id}?download`, download: '' }, blobs.download),
         other, h('label', { className: 'button', htmlFor: 'other' }, texts.replace), remove),
@@ -112,9 +113,9 @@ function facts(blob, found) {
 
 function commands(blob, shown) {
   const lines = [
-    [texts.download, `curl -OJ '${blob.url}?download'`],
-    // The command line speaks no TLS.
-    ...blob.url.startsWith('http:') ? [[texts.resume, `gossip-cdn get ${blob.url} -o .`]] : [],
+    [texts.download, `curl ${audience === 'private' ? shown : ''}-OJ '${blob.url}?download'`],
+    // The command line sends its token only to the node that --node names.
+    [texts.resume, `gossip-cdn get ${audience === 'private' ? `${blob.id} --node ${new URL(blob.url).origin}` : blob.url} -o .`],
     [texts.replace, `curl ${shown}-T FILE ${blob.url}`], [texts.remove, `curl ${shown}-X DELETE ${blob.url}`],
   ];
   const row = ([what, line]) => h('li', null, h('span', { className: 'soft what' }, what), h('code', { tabIndex: 0 }, line), copyButton(line, general.copy, 'quiet small'));

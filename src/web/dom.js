@@ -101,7 +101,8 @@ export function copyButton(text, name, className) {
 async function copy(text) {
   if (navigator.clipboard) return navigator.clipboard.writeText(text);
   const field = h('textarea', { value: text, readOnly: true, className: 'unseen', 'aria-hidden': 'true' });
-  document.body.append(field);
+  // Nothing outside an open dialog can be selected.
+  (document.querySelector('dialog[open]') ?? document.body).append(field);
   field.select();
   const copied = document.execCommand('copy');
   field.remove();

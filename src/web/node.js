@@ -1,6 +1,6 @@
 // The page of a node: which view is shown, and what stands around it.
 
-import { onToken, read } from './api.js';
+import { audience, onToken, read } from './api.js';
 import { blobView } from './blob.js';
 import { blobsView } from './blobs.js';
 import { conflictsView } from './conflicts.js';
@@ -9,6 +9,7 @@ import { count as numeral, isId } from './format.js';
 import { messagesView } from './messages.js';
 import { networkView } from './network.js';
 import { whileUnreachable } from './notices.js';
+import { signLinks } from './share.js';
 import { blobs, conflicts, general, messages, network, token } from './texts.js';
 import { receive } from './uploads.js';
 
@@ -42,11 +43,14 @@ function go() {
 }
 
 whileUnreachable(general.offline);
+signLinks();
 
-onToken((again) => new Promise((resolve) => {
-  const field = h('input', { type: 'password', autocomplete: 'off', required: true, autofocus: true });
+onToken((why) => new Promise((resolve) => {
+  const { title, text } = audience ? token.closed : token;
+  const field = h('input', { type: 'password', autocomplete: 'off', required: true, pattern: '[ -~]+', autofocus: true });
   const dialog = h('dialog', { 'aria-labelledby': 'token' },
-    h('form', { method: 'dialog' }, h('h2', { id: 'token' }, token.title), h('p', null, (again ? token.again : '') + token.text),
+    h('form', { method: 'dialog' }, h('h2', { id: 'token' }, title),
+      why ? h('p', { className: 'warning' }, audience ? why : token.again) : null, h('p', null, text),
       h('label', null, token.label, field),
       h('div', { className: 'row end' }, h('button', { type: 'button', className: 'quiet', onclick: () => dialog.close('') }, general.cancel), h('button', { value: 'use' }, token.use))));
   dialog.addEventListener('close', () => { dialog.remove(); resolve(dialog.returnValue === 'use' ? field.value : null); });

@@ -4,6 +4,7 @@ import { ask } from './api.js';
 import { h, show } from './dom.js';
 import { tame } from './format.js';
 import { why } from './notices.js';
+import { opening } from './share.js';
 import { blob as texts, general } from './texts.js';
 
 /** How much of a text is shown, in bytes. */
@@ -19,10 +20,15 @@ export function preview(blob, among = false) {
   const preload = among ? 'none' : 'metadata';
   // Not every browser knows every picture, sound and film.
   const onerror = ({ target }) => target.replaceWith(h('p', { className: 'soft' }, texts.noPreview));
+  const shown = (tag, properties) => {
+    const target = h(tag, { ...properties, onerror });
+    opening(source).then((address) => { target.src = address; }, () => onerror({ target }));
+    return target;
+  };
   // Nothing runs in a picture, an SVG included.
-  if (kind === 'image') return h('img', { className: 'preview', loading: among ? 'lazy' : 'eager', src: source, alt: tame(blob.file_name ?? blob.id), onerror });
-  if (kind === 'audio') return h('audio', { controls: true, preload, src: source, onerror });
-  if (kind === 'video') return h('video', { className: 'preview', controls: true, preload, src: source, onerror });
+  if (kind === 'image') return shown('img', { className: 'preview', loading: among ? 'lazy' : 'eager', alt: tame(blob.file_name ?? blob.id) });
+  if (kind === 'audio') return shown('audio', { controls: true, preload });
+  if (kind === 'video') return shown('video', { className: 'preview', controls: true, preload });
   if (kind === 'text' || ['json', 'xml', 'javascript', 'toml', 'yaml', 'x-sh'].includes(rest)) return text(source, blob.size);
   return null;
 }

@@ -16,15 +16,24 @@ export const general = {
   unreachable: 'the node does not answer. Is it running?',
   copy: 'Copy', copied: 'Copied', copyFailed: 'The browser does not allow copying; select the text instead.',
   cancel: 'Cancel', close: 'Close',
-  noToken: 'writing here needs the token of this node.',
+  noToken: 'writing here needs a token.',
+  mayNotWrite: 'This token may not write here. Ask for one that may.',
   wrong: 'Something went wrong',
 };
 
 export const token = {
   title: 'This node needs its write token',
   text: 'The operator of the node has it, in the file named with --write-token. This page keeps it until you close the tab.',
-  again: 'That was not the token of this node. ',
+  again: 'That was not the token of this node.',
   label: 'Token', use: 'Use it',
+  closed: { title: 'This node needs a token', text: 'The operator of the node makes one with gossip-cdn token. This page keeps it until you close the tab.' },
+};
+
+export const share = {
+  week: 'Share for a week', title: (name) => `Share ${name}`,
+  until: (when) => `Anybody with this link can open it, without a token, until ${when}.`,
+  notPrivate: 'The part before the question mark also opens after that, because this node was not started with --private.',
+  noCode: 'The plain link needs a token at this node. “Share for a week” shows a code that opens without one.',
 };
 
 export const blobs = {

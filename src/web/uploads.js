@@ -5,6 +5,7 @@ import { code as picture } from './code.js';
 import { announce, copyButton, h, show, toast } from './dom.js';
 import { called, size, tame } from './format.js';
 import { why } from './notices.js';
+import { shareButton } from './share.js';
 import { holders, spreadMeter } from './spread.js';
 import { blobs as texts, general } from './texts.js';
 
@@ -154,7 +155,7 @@ function resultCard(blob) {
       h('span', { className: 'name' }, name), h('span', { className: 'soft' }, size(blob.size)), meter.element),
     h('code', { className: 'link', tabIndex: 0 }, blob.url),
     h('div', { className: 'row' },
-      copyButton(blob.url, texts.copyLink, ''), qr,
+      copyButton(blob.url, texts.copyLink, ''), shareButton(blob), qr,
       h('a', { className: 'button', href: `/blobs/${blob.id}`, target: '_blank', rel: 'noopener' }, texts.open),
       h('a', { className: 'button', href: `/blobs/${blob.id}?download`, download: '' }, texts.download),
       h('a', { className: 'button', href: `#/blob/${blob.id}` }, texts.details),

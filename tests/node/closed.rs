@@ -122,13 +122,13 @@ fn only_the_founder_invites_and_only_for_people_on_its_machine_or_with_its_token
     let (founder, open) = (Node::start(&["--closed"]), Node::alone());
     let invite = |node: &Node, headers: &[(&str, &str)]| node.post_with("/invitations", headers, b"");
     assert_eq!(invite(&founder, &[]).status, 201);
-    assert!(invite(&founder, &[ELSEWHERE]).problem(403).contains("--write-token"));
+    assert!(invite(&founder, &[ELSEWHERE]).problem(401).contains("--write-token"));
     assert!(invite(&open, &[]).problem(409).contains("--closed"));
     assert!(founder.post_with("/invitations?nodes=0", &[], b"").problem(400).contains("nodes"));
 }
 
 /// A proxy on the node's machine adds this for a client that is not there.
-const ELSEWHERE: (&str, &str) = ("x-forwarded-for", "203.0.113.7");
+pub(crate) const ELSEWHERE: (&str, &str) = ("x-forwarded-for", "203.0.113.7");
 
 #[test]
 fn who_is_elsewhere_reads_blobs_by_their_links_and_the_rest_with_the_token() {
@@ -143,7 +143,7 @@ fn who_is_elsewhere_reads_blobs_by_their_links_and_the_rest_with_the_token() {
         assert_eq!(bare.get_with(path, &[ELSEWHERE]).status, 200, "{path}");
     }
     for path in ["/blobs", "/status", "/members", "/network", "/messages", "/metrics", "/events"] {
-        bare.get_with(path, &[ELSEWHERE]).problem(403);
+        bare.get_with(path, &[ELSEWHERE]).problem(401);
         node.get_with(path, &[ELSEWHERE]).problem(401);
     }
     for path in ["/blobs", "/status", "/members"] {
@@ -153,11 +153,11 @@ fn who_is_elsewhere_reads_blobs_by_their_links_and_the_rest_with_the_token() {
         node.get(path).problem(401);
     }
     for header in ["forwarded", "via", "x-forwarded-proto", "x-real-ip"] {
-        bare.get_with("/blobs", &[(header, "https")]).problem(403);
+        bare.get_with("/blobs", &[(header, "https")]).problem(401);
     }
     let named = Node::start(&["--closed", "--public-url", "https://files.example.org"]);
-    named.get("/blobs").problem(403);
-    bare.put_with("/b.txt", &[ELSEWHERE], b"x").problem(403);
+    named.get("/blobs").problem(401);
+    bare.put_with("/b.txt", &[ELSEWHERE], b"x").problem(401);
     node.put_with("/b.txt", &[ELSEWHERE], b"x").problem(401);
     assert_eq!(node.put_with("/b.txt", &[ELSEWHERE, bearer], b"x").status, 201);
 }

@@ -42,6 +42,7 @@ mod replace;
 mod service;
 mod strangers;
 mod tls;
+mod tokens;
 mod transfers;
 mod upload_answers;
 mod upload_names;

@@ -6,10 +6,11 @@ use crate::expected::GUID;
 use gossip_cdn_cluster::{Answer, Node, send};
 
 /// The public routes of http.md that are implemented.
-const ROUTES: [(&str, &str); 38] = [
+const ROUTES: [(&str, &str); 42] = [
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
     ("delete", "/members/{id}"),
+    ("delete", "/tokens/{id}"),
     ("get", "/"),
     ("get", "/assets/{name}"),
     ("get", "/blobs"),
@@ -30,6 +31,7 @@ const ROUTES: [(&str, &str); 38] = [
     ("get", "/openapi.json"),
     ("get", "/readyz"),
     ("get", "/status"),
+    ("get", "/tokens"),
     ("head", "/blobs/{id}"),
     ("head", "/blobs/{id}/{name}"),
     ("options", "/blobs/{id}"),
@@ -40,6 +42,8 @@ const ROUTES: [(&str, &str); 38] = [
     ("post", "/members/{id}/expel"),
     ("post", "/messages"),
     ("post", "/scrub"),
+    ("post", "/shares"),
+    ("post", "/tokens"),
     ("put", "/"),
     ("put", "/blobs/{id}"),
     ("put", "/blobs/{id}/{name}"),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use fantoccini::{Client, ClientBuilder, Locator};
 use gossip_cdn_cluster::PATIENCE;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 /// How a browser shows pages.
@@ -26,6 +27,7 @@ pub struct Browser {
     runtime: Runtime,
     client: Client,
     driver: Child,
+    downloads: TempDir,
 }
 
 impl Browser {
@@ -49,18 +51,19 @@ impl Browser {
         let scheme = format!("--blink-settings=preferredColorScheme={}", u8::from(!glass.dark));
         // Tests run as root in containers, where Chromium has no sandbox and little shared memory.
         let arguments = ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--window-size=1280,900", scheme.as_str()];
-        let mut options = json!({ "args": arguments });
+        let downloads = TempDir::new().unwrap();
+        let mut options = json!({ "args": arguments, "prefs": { "download.default_directory": downloads.path() } });
         if glass.phone {
             options["mobileEmulation"] = json!({ "deviceMetrics": { "width": 390, "height": 844, "pixelRatio": 1.0 } });
         }
         if glass.plain {
-            options["prefs"] = json!({ "profile.managed_default_content_settings.javascript": 2 });
+            options["prefs"]["profile.managed_default_content_settings.javascript"] = json!(2);
         }
         let Value::Object(wanted) = json!({ "goog:chromeOptions": options, "unhandledPromptBehavior": "ignore" }) else { unreachable!() };
         let mut builder = ClientBuilder::new(hyper_util::client::legacy::connect::HttpConnector::new());
         let address = format!("http://127.0.0.1:{port}");
         let client = runtime.block_on(builder.capabilities(wanted).connect(&address)).expect("a browser starts");
-        Self { runtime, client, driver }
+        Self { runtime, client, driver, downloads }
     }
 
     fn wait<T, E: std::fmt::Debug>(&self, work: impl Future<Output = Result<T, E>>) -> T {
@@ -145,6 +148,11 @@ impl Browser {
     /// Whether a dialog of the browser itself is open, such as one of `alert`.
     pub fn is_alarmed(&self) -> bool {
         self.runtime.block_on(self.client.get_alert_text()).is_ok()
+    }
+
+    /// The bytes of a file that the browser has saved.
+    pub fn downloaded(&self, name: &str) -> Option<Vec<u8>> {
+        std::fs::read(self.downloads.path().join(name)).ok()
     }
 
     /// The address shown.

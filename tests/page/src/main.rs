@@ -18,4 +18,5 @@ mod hostile;
 mod messages;
 mod network;
 mod scale;
+mod tokens;
 mod uploads;

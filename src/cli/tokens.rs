@@ -1,0 +1,133 @@
+//! `token`, `tokens`, `revoke`, `share`: what clients of a closed network may do.
+
+use awc::http::Method;
+use clap::Args;
+use gossip_cdn_protocol::grant::{GrantId, Rights, SignedGrant};
+use serde_json::Value;
+
+use super::address::BlobRef;
+use super::client::{Client, collect, with_query};
+use super::fault::{CommandFault, Tally};
+use super::list::delete;
+use super::screen::{Screen, bytes, entries, table, text_of};
+use super::{Connection, Outcome};
+use crate::config::{Size, Span};
+
+/// Arguments of `token`.
+#[derive(Debug, Args)]
+pub struct TokenArgs {
+    /// Rights, separated by commas: read, write (upload and replace), delete, admin (all of them, members and tokens)
+    #[arg(long, value_name = "RIGHTS", default_value = "read,write")]
+    may: Rights,
+    /// How long it holds, such as 90m, 24h or 365d
+    #[arg(long = "for", value_name = "TIME", default_value = "30d")]
+    span: Span,
+    /// How much it may upload in all, such as 10G [default: no limit]
+    #[arg(long, value_name = "SIZE")]
+    bytes: Option<Size>,
+    /// A name by which you find it in `gossip-cdn tokens`
+    #[arg(long)]
+    name: Option<String>,
+    /// Print an access key and a secret instead; they work as user and password of HTTP Basic
+    #[arg(long)]
+    s3: bool,
+    /// Print the node's JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `tokens`.
+#[derive(Debug, Args)]
+pub struct TokensArgs {
+    /// Print the node's JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `revoke`.
+#[derive(Debug, Args)]
+pub struct RevokeArgs {
+    /// Ids as `tokens` lists them, access keys, or whole tokens
+    #[arg(required = true, value_name = "ID|TOKEN", value_parser = parse_id)]
+    ids: Vec<GrantId>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `share`.
+#[derive(Debug, Args)]
+pub struct ShareArgs {
+    /// Id or link
+    #[arg(value_name = "ID|LINK")]
+    blob: BlobRef,
+    /// How long the link opens, such as 90m, 24h or 30d
+    #[arg(long = "for", value_name = "TIME", default_value = "7d")]
+    span: Span,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(crate) async fn issue(screen: &Screen, arguments: TokenArgs) -> Outcome {
+    let TokenArgs { may, span, bytes, name, s3, json, connection } = arguments;
+    let query = [
+        ("may", Some(may.to_string())),
+        ("seconds", Some(span.0.as_secs().to_string())),
+        ("bytes", bytes.map(|size| size.0.to_string())),
+        ("name", name),
+        ("s3", Some(s3.to_string())),
+    ];
+    let answer = post(&connection.client(), &with_query("/tokens", &query)).await?;
+    let [id, secret, until] = ["id", "secret", "until"].map(|field| text_of(&answer, field));
+    let (printed, usage) = match s3 {
+        true => (
+            format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"),
+            "Use the pair as in `curl -u KEY:SECRET`. It ends if you expel one of your nodes.",
+        ),
+        false => (secret, "Give it to the page, to --token or GOSSIP_CDN_TOKEN, or send it as `Authorization: Bearer`."),
+    };
+    screen.line(&if json { answer.to_string() } else { printed })?;
+    screen.note(&format!(
+        "It has the rights {may} at all your nodes until {until}, and is shown only now. {usage} To end it: gossip-cdn revoke {id}"
+    ));
+    Ok(Tally::default())
+}
+
+pub(crate) async fn list(screen: &Screen, arguments: TokensArgs) -> Outcome {
+    let found: Value = arguments.connection.client().json("/tokens").await?;
+    let mut rows = vec![["ID", "NAME", "KIND", "MAY", "UNTIL", "STATE", "USED"].map(String::from).to_vec()];
+    rows.extend(entries(&found, "tokens").map(|token| {
+        let used = token["used"].as_u64().zip(token["bytes"].as_u64()).map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
+        let fields = ["id", "name", "kind", "may", "until", "state"].map(|field| text_of(token, field));
+        fields.into_iter().chain([used.unwrap_or_default()]).collect()
+    }));
+    screen.raw(&if arguments.json { format!("{found}\n") } else { table(&rows) })?;
+    Ok(Tally::default())
+}
+
+pub(crate) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
+    delete(screen, &arguments.connection.client(), "/tokens", arguments.ids.iter()).await
+}
+
+pub(crate) async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {
+    let ShareArgs { blob, span, connection } = arguments;
+    let answer = post(&connection.client(), &format!("/shares?blob={}&seconds={}", blob.id, span.0.as_secs())).await?;
+    screen.line(&text_of(&answer, "url"))?;
+    screen.note(&format!("The link opens without a token at all your nodes until {}.", text_of(&answer, "until")));
+    if answer["private"] == false {
+        screen.note("Without its query, the link also opens after that. Start your nodes with --private to prevent this.");
+    }
+    Ok(Tally::default())
+}
+
+async fn post(client: &Client, path: &str) -> Result<Value, CommandFault> {
+    client.parse(&collect(client.success(client.write(Method::POST, path).send()).await?).await?)
+}
+
+fn parse_id(text: &str) -> Result<GrantId, &'static str> {
+    let id = SignedGrant::read(text).map(|token| token.grant.id).or_else(|| text.parse().ok());
+    id.ok_or("give an id as `gossip-cdn tokens` lists it, or a whole token")
+}
