@@ -28,9 +28,10 @@ class Stream {
     if (document.hidden || this.control) return;
     const control = new AbortController();
     this.control = control;
-    this.listen(control.signal).catch(() => {}).then(() => {
+    this.listen(control.signal).catch((error) => error.status).then((status) => {
       if (this.control !== control) return;
-      heard(false);
+      // A node that wants another token is there.
+      heard(status === 401 || status === 403);
       this.pause();
       this.timer = setTimeout(() => this.connect(), 1500);
     });

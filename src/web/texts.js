@@ -26,7 +26,7 @@ export const token = {
   text: 'The operator of the node has it, in the file named with --write-token. This page keeps it until you close the tab.',
   again: 'That was not the token of this node.',
   label: 'Token', use: 'Use it',
-  closed: { title: 'This node needs a token', text: 'The operator of the node makes one with gossip-cdn token. This page keeps it until you close the tab.' },
+  closed: { title: 'This node needs a token', text: 'The operator of the node makes one with “gossip-cdn token”. This page keeps it until you close the tab.' },
 };
 
 export const share = {
