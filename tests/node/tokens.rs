@@ -4,9 +4,15 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::Command;
 use std::time::SystemTime;
 
+use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Answer, Node, eventually, node_binary, noise, refusal, send};
+use gossip_cdn_protocol::admission::{Credentials, Entry};
+use gossip_cdn_protocol::grant::{Grant, GrantId, SignedGrant};
+use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::{Member, MemberState, NodeId};
+use serde_json::{Value, json};
 
-use crate::closed::{ELSEWHERE, run};
+use crate::closed::{ELSEWHERE, join, run};
 
 /// A closed network whose nodes have these flags and have met.
 fn network<const N: usize>(flags: &[&str]) -> [Node; N] {
@@ -298,4 +304,79 @@ fn an_open_network_says_that_it_has_no_tokens_and_nothing_private() {
         refusal(Command::new(node_binary()).args(["node", "--listen", "127.0.0.1:0", "--private", flag, "--data"]).arg(folder.path()))
     };
     assert!(start("--no-bootstrap").contains("--closed") && start("--open-clients").contains("contradict"));
+}
+
+#[test]
+fn nothing_of_one_owner_holds_at_the_node_of_another() {
+    let [founder] = network(&[]);
+    let guest = join(&run(&founder, &["invite", "--owner", "ada"]));
+    eventually("they have met", || [&founder, &guest].iter().all(|node| node.status()["live_members"] == 2));
+    let pair = pair(&founder);
+    for (issuer, other) in [(&founder, &guest), (&guest, &founder)] {
+        let token = token(issuer, &["--may", "admin"]);
+        assert_eq!(ask(issuer, &token, "GET", "/blobs").status, 200);
+        assert!(ask(other, &token, "GET", "/blobs").problem(401).contains("another owner"));
+        assert!(other.get(&share(issuer, &issuer.upload("a.txt", b"a"), &[])).problem(403).contains("another owner"));
+    }
+    assert!(curl(&["-u", &pair, &guest.url("/blobs")]).contains("no such access key"));
+    run(&founder, &["expel", "ada"]);
+    assert!(curl(&["-u", &pair, &founder.url("/blobs")]).contains("a.txt"), "the guest never knew the secret");
+}
+
+/// The credentials of a node that the test plays, with an invitation of these flags.
+fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
+    let invitation = run(node, &[&["invite"], flags].concat()).trim().rsplit(' ').next().unwrap().parse().unwrap();
+    let key = [seed; 32].into();
+    Credentials { papers: Entry::Invited(invitation).papers(&key), key }
+}
+
+/// Shows the claim of a played node. Returns the base URL by which it calls.
+fn enter(node: &Node, credentials: &Credentials) -> String {
+    let (key, address) = (credentials.papers.first, "http://127.0.0.1:9".to_owned());
+    let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
+    let base = Voice::new(credentials.key.to_bytes()).to(node);
+    call(&base, "members", &json!({"members": [credentials.sign_claim(claim)], "full": true}));
+    base
+}
+
+fn call(base: &str, kind: &str, body: &Value) -> Value {
+    let message = json!({"v": 1, "c": "gossip-cdn", "i": 1, "b": body}).to_string();
+    let answer = send("POST", &format!("{base}/gossip/{kind}"), &[("content-type", "application/json")], Some(message.as_bytes()));
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    answer.json()["b"].take()
+}
+
+#[test]
+fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_ledger() {
+    let [node] = network(&[]);
+    let (own, guest) = (enter(&node, &invited(&node, &[], 1)), enter(&node, &invited(&node, &["--owner", "ada"], 2)));
+    let has_fingerprint = |base| call(base, "exchange", &json!({"r": node.root(), "m": 0})).get("g").is_some();
+    assert!(!has_fingerprint(&own), "an empty ledger costs nothing");
+    pair(&node);
+    assert!(has_fingerprint(&own) && !has_fingerprint(&guest));
+    let nothing = json!({"entries": []});
+    let mut ledger = call(&own, "grants", &nothing);
+    ledger["entries"][0]["revoked"] = json!(true);
+    assert!(call(&guest, "grants", &nothing) == nothing && call(&guest, "grants", &ledger) == nothing);
+    assert_eq!(node.get("/tokens").json()["tokens"][0]["state"], "valid");
+    let status = |path| send("GET", &format!("{guest}{path}"), &[ELSEWHERE], None).status;
+    assert_eq!(["/status", "/blobs", "/members", "/tokens"].map(status), [200, 401, 401, 401]);
+}
+
+#[test]
+fn a_replaced_key_keeps_its_tokens_and_links_and_signs_no_new_token() {
+    let [mut node] = network(&["--private"]);
+    let (before, link) = (token(&node, &[]), share(&node, &node.upload("a.txt", b"a"), &[]));
+    node.server.kill();
+    node.restart_with(&["--private", "--new-key"]);
+    let status = |token: &str| ask(&node, token, "GET", "/blobs").status;
+    assert_eq!([status(&before), status(&token(&node, &[])), node.get_with(&link, &[ELSEWHERE]).status], [200; 3]);
+
+    let (old, key) = (invited(&node, &[], 1), SecretKey::from([2; 32]));
+    let grant = Grant { id: GrantId(1), issuer: NodeId::from_public_key(&old.papers.first.0), ..SignedGrant::read(&before).unwrap().grant };
+    let unlisted = grant.sign(&old.key).to_string();
+    enter(&node, &old);
+    assert_eq!(status(&unlisted), 200);
+    enter(&node, &Credentials { papers: old.papers.rotated(&old.key, key.public()).unwrap(), key });
+    assert_eq!(status(&unlisted), 401);
 }

@@ -2,6 +2,7 @@
 
 use gossip_cdn_protocol::grant::ledger::{Ledger, LedgerChange, LedgerEntry, PairSecret};
 use gossip_cdn_protocol::grant::{Grant, GrantId, Invalid};
+use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::{Command, Reply, WallTime};
 use gossip_cdn_sim::World;
 use gossip_cdn_sim::world::Unsynced;
@@ -69,4 +70,18 @@ fn neither_a_stranger_nor_an_expelled_node_learns_a_secret_or_plants_one() {
     let knowing = |grant: Grant| [0, 1, 2].map(|host| world.ledger(host).entry(grant.id).is_some());
     assert_eq!((knowing(planted), knowing(fresh)), ([false, false, true], [true, true, false]));
     assert_eq!((world.ledger(stranger), world.failure()), (Ledger::default(), None));
+}
+
+#[test]
+fn each_owner_has_a_ledger_of_its_own() {
+    let mut world = World::calm(1, false);
+    world.close();
+    (0..4).for_each(|_| _ = world.add());
+    world.give_to_guest([2, 3], OwnerId(7), false);
+    (0..4).for_each(|host| world.start(host));
+    world.run_for(seconds(10));
+    let grants = [0, 2].map(|host| issue(&mut world, host, 0));
+    world.run_for(seconds(30));
+    let knowing = grants.map(|grant| [0, 1, 2, 3].map(|host| world.ledger(host).entry(grant.id).is_some()));
+    assert_eq!((knowing, world.failure()), ([[true, true, false, false], [false, false, true, true]], None));
 }
