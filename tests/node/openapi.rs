@@ -6,7 +6,7 @@ use crate::expected::GUID;
 use gossip_cdn_cluster::{Answer, Node, send};
 
 /// The public routes of http.md that are implemented.
-const ROUTES: [(&str, &str); 42] = [
+const ROUTES: [(&str, &str); 44] = [
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
     ("delete", "/members/{id}"),
@@ -38,9 +38,11 @@ const ROUTES: [(&str, &str); 42] = [
     ("options", "/blobs/{id}/{name}"),
     ("post", "/blobs"),
     ("post", "/invitations"),
+    ("post", "/key/backup"),
     ("post", "/members"),
     ("post", "/members/{id}/expel"),
     ("post", "/messages"),
+    ("post", "/owners/{name}/expel"),
     ("post", "/scrub"),
     ("post", "/shares"),
     ("post", "/tokens"),
