@@ -5,6 +5,8 @@
 //! 3. Everything else there needs a right. The write token has all rights; a token or a key pair has those of its grant.
 //! 4. If the node has no write token, a client on its machine that shows nothing has all rights.
 //! 5. Members read the status, and nothing else that needs a right.
+//! 6. A node with its owner's key takes the admin right only from tokens that it signed itself. Otherwise every other
+//!    node of that owner could issue itself a token and fetch the key.
 //!
 //! [`admit`] runs before every route and decides about reading. A route that changes something extracts [`MayWrite`],
 //! [`MayDelete`] or [`MayAdmin`] first, so that it reads no byte of a body without the right.
@@ -54,6 +56,8 @@ pub enum Denial {
     Link(Invalid),
     /// Its grant lacks that right.
     Lacks(Right),
+    /// This node has its owner's key, and has not signed the client's admin right.
+    AdminElsewhere,
     /// Its token came unencrypted from a public address.
     Plain,
 }
@@ -62,7 +66,11 @@ pub enum Denial {
 #[derive(Debug, Clone, Copy)]
 enum Pass {
     WriteToken,
-    Granted(Grant),
+    Granted {
+        grant: Grant,
+        /// The grant has the admin right, but not at this node.
+        admin_elsewhere: bool,
+    },
     Denied(Denial),
 }
 
@@ -102,7 +110,8 @@ fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), D
     match request.extensions().get::<Pass>() {
         _ if is_open => Ok(()),
         Some(Pass::WriteToken) => Ok(()),
-        Some(Pass::Granted(grant)) => grant.rights.allow(right).then_some(()).ok_or(Denial::Lacks(right)),
+        Some(Pass::Granted { admin_elsewhere: true, .. }) if right == Right::Admin => Err(Denial::AdminElsewhere),
+        Some(Pass::Granted { grant, .. }) => grant.rights.allow(right).then_some(()).ok_or(Denial::Lacks(right)),
         Some(Pass::Denied(denial)) => Err(*denial),
         None if !is_guarded && way::is_here(request, settings) => Ok(()),
         None => Err(Denial::NoToken(right)),
@@ -111,7 +120,7 @@ fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), D
 
 /// The grant that a request has proved.
 fn grant_of(request: &HttpRequest) -> Option<Grant> {
-    if let Some(Pass::Granted(grant)) = request.extensions().get() { Some(*grant) } else { None }
+    if let Some(Pass::Granted { grant, .. }) = request.extensions().get() { Some(*grant) } else { None }
 }
 
 /// Checks the credentials of a request in a closed network, and refuses a read that the client may not do. Returns

@@ -328,6 +328,10 @@ fn of_denial(denial: Denial) -> Problem {
         }
         Denial::Link(_) => forbidden("link", "This link is not valid. Check that you have copied all of it."),
         Denial::Lacks(right) => forbidden("right", &format!("This token lacks the {} right. Ask for one that has it.", right.name())),
+        Denial::AdminElsewhere => forbidden(
+            "right",
+            "This node has its owner's key, so it takes only admin tokens that it made itself, and no key pair. Make one at this node.",
+        ),
         Denial::Plain => forbidden(
             "plain-token",
             "This token came by plain HTTP from a public address, so others could read it. Replace it and use https://, or start the \

@@ -380,3 +380,17 @@ fn a_replaced_key_keeps_its_tokens_and_links_and_signs_no_new_token() {
     enter(&node, &Credentials { papers: old.papers.rotated(&old.key, key.public()).unwrap(), key });
     assert_eq!(status(&unlisted), 401);
 }
+
+#[test]
+fn no_other_node_issues_a_way_to_the_key_of_the_owner() {
+    let [founder, other] = network(&[]);
+    let [of_founder, of_other] = [&founder, &other].map(|node| token(node, &["--may", "admin"]));
+    for path in ["/key/backup", "/invitations", "/tokens"] {
+        assert!(ask(&founder, &of_other, "POST", path).problem(403).contains("made itself"));
+        assert!(ask(&founder, &of_founder, "POST", path).status < 300);
+    }
+    assert_eq!((ask(&founder, &of_other, "PUT", "/a.txt").status, ask(&other, &of_founder, "POST", "/tokens").status), (201, 201));
+    let pair = founder.post_with("/tokens?may=admin&s3=true", &[], b"").json();
+    let pair = ["id", "secret"].map(|field| pair[field].as_str().unwrap()).join(":");
+    assert!(curl(&["-u", &pair, "-d", "", &founder.url("/key/backup")]).contains("made itself"));
+}

@@ -10,9 +10,9 @@ use actix_web::http::header::{self, HeaderMap};
 use actix_web::web::Query;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use gossip_cdn_protocol::grant::{Grant, GrantId, Invalid, Share, SignedGrant};
+use gossip_cdn_protocol::grant::{Grant, GrantId, Invalid, Right, Share, SignedGrant};
 use gossip_cdn_protocol::signing::Signature;
-use gossip_cdn_protocol::{BlobId, PublicKey};
+use gossip_cdn_protocol::{BlobId, NodeId, PublicKey};
 use prometheus_client::metrics::counter::Counter;
 
 use super::{Denial, Pass};
@@ -48,13 +48,27 @@ impl<'a> Credentials<'a> {
 
     /// Finds out what they prove.
     pub(super) async fn check(self, context: &Context) -> Result<Pass, Stopped> {
+        // No node signs a key pair, so its issuer proves nothing.
+        let is_signed = matches!(self, Self::Bearer(_));
         let grant = match self {
             _ if self.are(context.settings.write_token.as_deref()) => return Ok(Pass::WriteToken),
             Self::Bearer(text) => check_token(context, text).await?,
             Self::Pair(id, secret) => check_pair(context, id, secret).await?,
         };
-        Ok(grant.map_or_else(|invalid| Pass::Denied(Denial::Token(invalid)), Pass::Granted))
+        Ok(match grant {
+            Ok(grant) => {
+                let admin_elsewhere = grant.rights.allow(Right::Admin) && !takes_admin(context, is_signed.then_some(grant.issuer));
+                Pass::Granted { grant, admin_elsewhere }
+            }
+            Err(invalid) => Pass::Denied(Denial::Token(invalid)),
+        })
     }
+}
+
+/// Whether this node takes the admin right from a grant with that signer.
+fn takes_admin(context: &Context, signer: Option<NodeId>) -> bool {
+    let identity = context.store.identity();
+    signer == Some(identity.id) || identity.papers.and_then(|papers| papers.owner_key()).is_none()
 }
 
 /// Compares hashes of equal length, which blake3 does in constant time. So the time tells neither a secret nor its length.
