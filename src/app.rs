@@ -476,7 +476,8 @@ async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String
     // Connecting a datagram socket sends nothing, but makes the system choose the local address for that destination.
     let is_closed = config.closed || config.join.is_some();
     let bootstraps = config.bootstrap.iter().filter(|_| !(config.bootstrap_unsaid && is_closed));
-    let known = bootstraps.chain(config.invitation().into_iter().flat_map(|invitation| &invitation.addresses));
+    let known =
+        bootstraps.chain(config.invitation().into_iter().flat_map(|invitation| &invitation.entrances).map(|entrance| &entrance.address));
     let known = known.map(|url| url.split_once("://").map_or(url.as_str(), |(_, authority)| authority).to_owned());
     let others: Vec<String> = known.chain(config.lan.map(|lan| lan.to_string())).collect();
     if others.is_empty() {

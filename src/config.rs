@@ -811,7 +811,8 @@ mod tests {
     #[test]
     fn an_invitation_is_read_from_the_flag_a_file_or_the_command_that_was_printed() {
         let secret = admission::OwnerKey::of_founder([1; 32]);
-        let text = secret.invite([2; 32], gossip_cdn_protocol::WallTime(1), 1, vec!["http://a:1".into()]).to_string();
+        let entrance = admission::Entrance::new(gossip_cdn_protocol::NodeId::from_public_key(&[1; 32]), "http://a:1".into());
+        let text = secret.invite([2; 32], gossip_cdn_protocol::WallTime(1), 1, vec![entrance]).to_string();
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("invitation");
         std::fs::write(&path, format!("gossip-cdn node --join {text}\n")).unwrap();

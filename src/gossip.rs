@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use actix_web::dev::{Extensions, RequestHead};
 use actix_web::error::PayloadError;
 use actix_web::http::Method;
-use actix_web::http::header::{CONTENT_TYPE, ContentType};
+use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ContentType, TRANSFER_ENCODING};
 use actix_web::web::{self, Bytes, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{Stream, stream};
@@ -65,6 +65,7 @@ pub struct PeerContext {
     pub strangers: Arc<Strangers>,
     /// Runs transfers outside their connections.
     pub tasks: Tasks,
+    is_closed: bool,
     bodies: Bodies,
     sending: Arc<Semaphore>,
     sending_to_guests: Arc<Semaphore>,
@@ -74,7 +75,8 @@ impl PeerContext {
     /// Makes a context for the node of that store.
     pub fn new(store: Store, driver: Handle, cluster: String, strangers: Arc<Strangers>, tasks: Tasks) -> Self {
         let [sending, sending_to_guests] = [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
-        Self { store, driver, cluster, strangers, tasks, bodies: Bodies::default(), sending, sending_to_guests }
+        let is_closed = store.identity().papers.is_some();
+        Self { store, driver, cluster, strangers, tasks, is_closed, bodies: Bodies::default(), sending, sending_to_guests }
     }
 }
 
@@ -140,8 +142,16 @@ fn caller(request: &HttpRequest, context: &PeerContext) -> Result<Caller, Proble
     })
 }
 
-/// Reads a body.
-async fn read<'a, P>(request: &RequestHead, mut body: P, context: &'a PeerContext) -> Result<(Vec<u8>, Share<'a>), Problem>
+/// Whether this node trusts a caller; an error if that is no member.
+async fn is_trusted(caller: Caller, context: &PeerContext) -> Result<bool, Problem> {
+    if !context.is_closed {
+        return Ok(true);
+    }
+    context.driver.trusts(caller.0).await.map_err(|stopped| errors::unable(&stopped))?.map_err(|fault| errors::refused(&fault.into()))
+}
+
+/// Reads a body. Only a member may send a large one, and all guests share the memory of one address.
+async fn read<'a, P>(request: &RequestHead, caller: Caller, mut body: P, context: &'a PeerContext) -> Result<(Vec<u8>, Share<'a>), Problem>
 where
     P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
@@ -153,7 +163,9 @@ where
         context.strangers.count(request, Misbehaviour::Malformed);
         return Err(errors::not_json());
     }
-    let from = request.peer_addr.map(|address| address.ip());
+    let length = request.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let is_small = length.is_some_and(|length| length <= bodies::SMALL) && !request.headers.contains_key(TRANSFER_ENCODING);
+    let from = if is_small || is_trusted(caller, context).await? { request.peer_addr.map(|address| address.ip()) } else { None };
     context.bodies.receive(from, &mut body).await.inspect_err(|_| context.strangers.count(request, Misbehaviour::Malformed))
 }
 
@@ -191,7 +203,7 @@ fn malformed(request: &RequestHead, context: &PeerContext, fault: &dyn std::fmt:
 /// A call of the protocol.
 async fn on_call(kind: Kind, request: &HttpRequest, body: Payload, context: &PeerContext) -> Result<HttpResponse, Problem> {
     let (caller, head) = (caller(request, context)?, request.head());
-    let (json, _share) = read(head, body, context).await?;
+    let (json, _share) = read(head, caller, body, context).await?;
     let message = context.bodies.read(json, move |json| with_head(json, kind.read_request(json))).await?;
     let message = ours(head, context, caller, message)?;
     match context.driver.request(message).await.map_err(|stopped| errors::unable(&stopped))? {
@@ -207,11 +219,9 @@ async fn ask<T: DeserializeOwned>(
     context: &PeerContext,
 ) -> Result<(T, OwnedSemaphorePermit), Problem> {
     let (caller, request) = (caller(request, context)?, request.head());
-    let (json, _) = read(request, body, context).await?;
+    let (json, _) = read(request, caller, body, context).await?;
     let envelope = ours(request, context, caller, with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)))?;
-    let is_open = context.store.identity().papers.is_none();
-    let trusts = if is_open { Ok(true) } else { context.driver.trusts(caller.0).await.map_err(|stopped| errors::unable(&stopped))? };
-    let sending = if trusts.map_err(|fault| errors::refused(&fault.into()))? { &context.sending } else { &context.sending_to_guests };
+    let sending = if is_trusted(caller, context).await? { &context.sending } else { &context.sending_to_guests };
     let permit = Arc::clone(sending).try_acquire_owned().map_err(|_| errors::busy("too many payloads are being sent"))?;
     Ok((envelope.body, permit))
 }

@@ -53,6 +53,7 @@ fn log(event: &Event) {
     match event {
         Event::MemberChanged(id, MemberState::Alive) => tracing::info!(member = %id, "member is alive"),
         Event::MemberChanged(id, MemberState::Left) => tracing::info!(member = %id, "member has left"),
+        Event::MemberChanged(id, MemberState::Forgotten) => tracing::warn!(member = %id, "member is forgotten or expelled"),
         Event::MemberChanged(id, state) => tracing::warn!(member = %id, "member is {}", state.name()),
         Event::Conflict(blob) => tracing::info!(%blob, "a blob has concurrent versions; one wins, and the others are kept"),
         Event::Misbehaved(sender, kind, what) => tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}"),

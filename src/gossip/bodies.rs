@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::errors;
 
 /// The bytes of each body that do not count.
-const SMALL: usize = 16 << 10;
+pub(super) const SMALL: usize = 16 << 10;
 /// Most bytes that count, of all bodies together.
 const MOST: usize = 64 << 20;
 /// How many large messages are parsed at a time.

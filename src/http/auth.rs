@@ -119,7 +119,7 @@ fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), D
 }
 
 /// The grant that a request has proved.
-fn grant_of(request: &HttpRequest) -> Option<Grant> {
+pub(super) fn grant_of(request: &HttpRequest) -> Option<Grant> {
     if let Some(Pass::Granted { grant, .. }) = request.extensions().get() { Some(*grant) } else { None }
 }
 

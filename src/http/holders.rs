@@ -10,6 +10,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Context;
+use super::auth::MayRead;
 use super::auth::share_of;
 use super::errors::Fault;
 use super::links::{link, origin_of};
@@ -44,7 +45,7 @@ struct Holder {
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/holders")]
-pub(super) async fn holders(id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn holders(_may: MayRead, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let blob = live(&context, &id).await?;
     let found = context.driver.holders(blob).await.map_err(Fault::from)?.ok_or(Fault::Unknown)?;
     let answer = HoldersShown {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpResponse, post};
-use gossip_cdn_protocol::admission::{MAX_ADDRESSES, OwnerKey, Scope};
+use gossip_cdn_protocol::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
 use gossip_cdn_protocol::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_shell::clock;
@@ -74,11 +74,11 @@ pub(super) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, contex
     let seed = clock::entropy().map_err(Problem::internal)?;
     // A newcomer believes the first list of members that it gets, so it must get it from a node that it will trust.
     let is_trusted = |member: &&Member| members.first().is_some_and(|me| [me.owner(), OwnerId::FOUNDER].contains(&member.owner()));
-    let addresses = addresses(members.iter().filter(is_trusted));
+    let entrances = entrances(members.iter().filter(is_trusted));
     let invitation = match &query.owner {
-        None if !query.vote => key.invite(seed, until, nodes, addresses),
+        None if !query.vote => key.invite(seed, until, nodes, entrances),
         Some(name) if nodes == 1 => {
-            let invited = key.invite_guest(seed, until, new_guest(name, query.vote, &members)?, addresses);
+            let invited = key.invite_guest(seed, until, new_guest(name, query.vote, &members)?, entrances);
             invited.ok_or(Fault::OtherOwner("Only the founder invites other owners."))?
         }
         None | Some(_) => return Err(Fault::Bad("bad-invitation", "vote goes with owner, and nodes does not.".to_owned()).into()),
@@ -131,7 +131,8 @@ pub(super) async fn expel_owner(_may: MayAdmin, name: Path<String>, context: Dat
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/key/backup")]
 pub(super) async fn back_up(_may: MayAdmin, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let key = owner_key(&context)?.backup(addresses(members(&context).await?.iter())).to_string();
+    // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
+    let key = owner_key(&context)?.backup(entrances(members(&context).await?.iter())).to_string();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(KeyBackup { key }))
 }
 
@@ -173,6 +174,10 @@ async fn members(context: &Context) -> Result<Vec<Member>, Fault> {
 }
 
 /// Where a new node finds the first of these members.
-fn addresses<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<String> {
-    members.filter(|member| member.state == MemberState::Alive).take(MAX_ADDRESSES).map(|member| member.address.clone()).collect()
+fn entrances<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<Entrance> {
+    members
+        .filter(|member| member.state == MemberState::Alive)
+        .take(MAX_ENTRANCES)
+        .map(|member| Entrance::new(member.id, member.address.clone()))
+        .collect()
 }

@@ -14,7 +14,7 @@ use gossip_cdn_shell::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::auth::{MayAdmin, MayRead};
+use super::auth::{MayAdmin, MayRead, grant_of};
 use super::errors::Fault;
 use super::links::{link, origin_of};
 use super::{Audience, Context};
@@ -171,7 +171,9 @@ pub(super) async fn share(
     // A version that lost against a delete can still be read.
     record.versions().iter().find_map(|version| version.content.payload()).ok_or(Fault::Deleted(winner.id()))?;
     let name = winner.content.payload().and_then(|payload| payload.file_name.as_deref());
-    let signed = Share::new(blob, end(&context, query.seconds.unwrap_or(7 * DAY))?, issuer, &key);
+    // A client cannot give itself more time than its token has.
+    let until = end(&context, query.seconds.unwrap_or(7 * DAY))?.min(grant_of(&request).map_or(u64::MAX, |grant| grant.until.0 / 1000));
+    let signed = Share::new(blob, until, issuer, &key);
     let url = format!("{}?{signed}", link(&origin_of(&request, &context.settings), blob, name));
     let shown = ShareShown { url, until: rfc3339(signed.end()), private: context.settings.audience == Audience::Private };
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))

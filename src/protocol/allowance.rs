@@ -9,9 +9,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::history::talk::Ask;
 use crate::owner::OwnerId;
 use crate::time::Instant;
-use crate::wire::Kind;
+use crate::wire::{Kind, Request};
 
 /// The price of checking a signature.
 pub(crate) const SIGNATURE: Duration = Duration::from_micros(250);
@@ -25,8 +26,9 @@ pub(crate) const PAUSED: Duration = Duration::from_secs(1);
 pub(crate) const REFUSED: Duration = Duration::from_secs(2);
 
 /// The price of answering a request.
-pub(crate) fn of_request(kind: Kind) -> Duration {
-    let scans = [Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&kind);
+pub(crate) fn of_request(request: &Request) -> Duration {
+    let scans = [Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
+        || matches!(request, Request::History(call) if matches!(call.ask, Ask::UpdateMe(_)));
     if scans { Duration::from_millis(20) } else { Duration::from_micros(200) }
 }
 

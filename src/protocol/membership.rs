@@ -662,6 +662,10 @@ impl Network for Membership {
         Self::has_met(self, node) && self.speaks_for_history(node)
     }
 
+    fn account(&self, node: NodeId) -> NodeId {
+        Self::account(self, node)
+    }
+
     fn few(&self, n: usize, rng: &mut ChaCha8Rng) -> Vec<NodeId> {
         self.pick_some(n, &[], rng)
     }

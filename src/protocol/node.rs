@@ -36,7 +36,7 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use self::identity::ending;
-use crate::admission::Credentials;
+use crate::admission::{Credentials, Expulsion};
 use crate::allowance::Allowances;
 use crate::grant::ledger::{Ledger, LedgerFault};
 use crate::history::replica::{Asked, Replica};
@@ -216,8 +216,8 @@ pub struct Node<S> {
     /// If the disk has no room, records are not compared before this time.
     next_without_room: Instant,
     refill_after: Option<crate::ids::ContentHash>,
-    /// The key of the closed network has signed that this node is out. It neither calls others nor answers them.
-    expelled: bool,
+    /// Shows that this node is out of its closed network. It then neither calls others nor answers them.
+    expelled: Option<Expulsion>,
     /// Members that are expelled as soon as they have no vote, at that time at the latest, and who waits for it.
     expelling: Vec<(ClientCall, Member, Instant)>,
     /// When the next node that was expelled may be sent the proof of it.
@@ -295,7 +295,7 @@ impl<S: Store> Node<S> {
             next_refill: now.instant,
             next_without_room: now.instant,
             refill_after: None,
-            expelled: own.iter().any(Member::is_expelled),
+            expelled: own.iter().find_map(Member::expulsion),
             expelling: vec![],
             next_proof: now.instant,
             refused: None,

@@ -99,6 +99,8 @@ bugs! {
     ReaderBelieved = "reader-believed",
     /// The receipt of each node of a guest counts.
     GuestCountedTwice = "guest-counted-twice",
+    /// A node asks for a payload only with the sizes that it remembers.
+    FirstSizeKept = "first-size-kept",
 }
 
 std::thread_local! {

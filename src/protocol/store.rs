@@ -85,6 +85,11 @@ pub trait Store {
     /// At most `limit` payloads that committed records name and this node lacks, after `after` in the order of hashes.
     fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault>;
 
+    /// At most `limit` committed records that name a payload, from `from` on. A store without such an index names none.
+    fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+        Ok(Vec::new())
+    }
+
     /// Bytes of all payloads here.
     fn payload_bytes(&self) -> Result<u64, StoreFault>;
 

@@ -360,6 +360,13 @@ impl Transfers {
         waiters
     }
 
+    /// A wanted payload is asked for with this size next.
+    pub(crate) fn try_next(&mut self, claim: Missing) {
+        if let Some(want) = self.wants.get_mut(&claim.hash) {
+            want.claim(claim, true);
+        }
+    }
+
     /// A member is live again. Payloads that it may hold, and that no other node is bringing, no longer pause.
     /// Otherwise, when a partition ends, both sides would wait for pauses that began before it ended.
     pub fn on_returned(&mut self, id: NodeId, now: Instant) {

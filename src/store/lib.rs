@@ -59,6 +59,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::admission::{Credentials, Entry, Papers};
 use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey};
+use gossip_cdn_protocol::records::first_key;
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::sketch::SketchHasher;
 use gossip_cdn_protocol::store::Missing;
@@ -516,6 +517,17 @@ impl gossip_cdn_protocol::Store for Store {
                 missing.push(Missing { hash: ContentHash(*hash.value()), size, key: tables::key_of(key) });
             }
             Ok(missing)
+        })
+    }
+
+    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+        let (first, last) = (tables::owner_bytes(hash, &tables::key_bytes(first_key(from))), tables::owners_of(hash).1);
+        reading(|| {
+            let view = self.shared.view()?;
+            view.range(tables::OWNERS, &first..=&last)?
+                .take(limit)
+                .map(|row| Ok(tables::key_of(&tables::owner_key(row?.0.value()))))
+                .collect()
         })
     }
 

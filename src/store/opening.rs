@@ -283,7 +283,9 @@ fn check_entry(rows: &View, identity: &Identity) -> Result<Result<(), OpenError>
 /// The addresses of members in an invitation that the node has taken; `None` without one.
 fn invited(identity: &Identity, entry: Option<&Entry>) -> Result<Option<Vec<String>>, OpenError> {
     match (&identity.papers, entry) {
-        (Some(papers), Some(Entry::Invited(invitation))) if papers.fit(invitation) => Ok(Some(invitation.addresses.clone())),
+        (Some(papers), Some(Entry::Invited(invitation))) if papers.fit(invitation) => {
+            Ok(Some(invitation.entrances.iter().map(|entrance| entrance.address.clone()).collect()))
+        }
         (Some(_), Some(Entry::Invited(_))) => Err(OpenError::OtherNetwork),
         _ => Ok(None),
     }

@@ -161,3 +161,22 @@ fn who_is_elsewhere_reads_blobs_by_their_links_and_the_rest_with_the_token() {
     node.put_with("/b.txt", &[ELSEWHERE], b"x").problem(401);
     assert_eq!(node.put_with("/b.txt", &[ELSEWHERE, bearer], b"x").status, 201);
 }
+
+#[test]
+fn a_member_that_was_away_until_an_invitation_ended_takes_its_node_from_an_operator() {
+    let founder = Node::start(&["--closed"]);
+    let mut away = join(&run(&founder, &["invite"]));
+    eventually("it is in", || alive(&away) == 2);
+    away.server.kill();
+    let newer = join(&run(&founder, &["invite", "--for", "10s"]));
+    eventually("the newer one knows all", || states(&newer).len() == 3);
+    let ends_later = run(&founder, &["token", "--may", "read", "--for", "11s"]);
+    let bearer = format!("Bearer {}", ends_later.trim());
+    eventually("the invitation has ended", || founder.get_with("/blobs", &[("authorization", &bearer)]).status == 401);
+    drop(founder);
+    away.restart();
+    eventually("it is refused", || newer.status()["refused"].as_str().is_some_and(|why| why.contains("ended")));
+    away.introduce(&newer);
+    let blob = newer.upload("a.txt", b"at last");
+    eventually("they exchange", || away.get(&blob).body == b"at last");
+}

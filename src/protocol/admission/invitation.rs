@@ -3,12 +3,13 @@
 //! The text is [`FORMAT`], then these bytes in base64url:
 //!
 //! ```text
-//! invitation  network (32), secret (32), kind (1), what the kind names, addresses on one line each, checksum (4)
+//! invitation  network (32), secret (32), kind (1), what the kind names, entrances, checksum (3)
 //! kind 0      for nodes: charter, terms
 //! kind 1      for a guest: guest, terms
 //! kind 2      the backup of an owner's key: charter
 //! charter     0 for the founder; or 1, the key of the guest's invitation (32), its terms, guest, key (32), signature (64)
 //! terms       until (8), uses (4), signature (64)
+//! entrance    the first half of a node id (8), the address without `http://`, a line feed
 //! guest       number (4), votes (1), length of the name (1), name
 //! ```
 
@@ -17,16 +18,17 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
 
 use super::{Charter, Terms};
-use crate::ids::PublicKey;
+use crate::ids::{NodeId, PublicKey};
 use crate::member::is_base_url;
 use crate::owner::{Guest, OwnerId};
 use crate::signing::{SecretKey, Signature};
 use crate::time::WallTime;
 
-/// Most addresses in an invitation.
-pub const MAX_ADDRESSES: usize = 5;
+/// Most entrances in an invitation.
+pub const MAX_ENTRANCES: usize = 5;
 /// What the text of an invitation begins with: its format.
 pub const FORMAT: &str = "gcdn1";
 
@@ -35,10 +37,31 @@ pub const FORMAT: &str = "gcdn1";
 pub struct Invitation {
     /// The key of the network.
     pub network: PublicKey,
-    /// Base URLs of members; at most [`MAX_ADDRESSES`].
-    pub addresses: Vec<String>,
+    /// Members through which the new node enters; at most [`MAX_ENTRANCES`].
+    pub entrances: Vec<Entrance>,
     pub(super) secret: SecretKey,
     pub(super) invited: Box<Invited>,
+}
+
+/// A member that an invitation names. The new node takes it for a member although its own invitation ended long ago.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entrance {
+    /// Its base URL.
+    pub address: String,
+    /// The first half of its id.
+    node: u64,
+}
+
+impl Entrance {
+    /// That node at that base URL.
+    pub fn new(node: NodeId, address: String) -> Self {
+        Self { address, node: node.0.as_u64_pair().0 }
+    }
+
+    /// Whether it names that node.
+    pub(crate) fn is(&self, node: NodeId) -> bool {
+        self.node == node.0.as_u64_pair().0
+    }
 }
 
 /// What a node becomes with an invitation.
@@ -84,7 +107,10 @@ impl fmt::Display for Invitation {
             Invited::Guest(guest, terms) => [vec![1], guest_bytes(guest), terms_bytes(terms)].concat(),
             Invited::KeyHolder(charter) => [vec![2], charter_bytes(charter.as_ref())].concat(),
         };
-        let mut bytes = [&self.network.0[..], &self.secret.to_bytes(), &invited, self.addresses.join("\n").as_bytes()].concat();
+        let mut bytes = [&self.network.0[..], &self.secret.to_bytes(), &invited].concat();
+        for Entrance { address, node } in &self.entrances {
+            bytes.extend([&node.to_be_bytes()[..], address.trim_start_matches("http://").as_bytes(), b"\n"].concat());
+        }
         bytes.extend(checksum(&bytes));
         write!(f, "{FORMAT}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
@@ -100,9 +126,9 @@ impl FromStr for Invitation {
     }
 }
 
-fn checksum(bytes: &[u8]) -> [u8; 4] {
-    let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
-    [a, b, c, d]
+fn checksum(bytes: &[u8]) -> [u8; 3] {
+    let [a, b, c, ..] = *blake3::hash(bytes).as_bytes();
+    [a, b, c]
 }
 
 fn terms_bytes(terms: &Terms) -> Vec<u8> {
@@ -131,9 +157,16 @@ impl Unread<'_> {
             [2] => Invited::KeyHolder(self.charter()?),
             _ => return None,
         });
-        let addresses: Vec<String> = std::str::from_utf8(self.0).ok()?.lines().map(str::to_owned).collect();
-        let is_usable = (1..=MAX_ADDRESSES).contains(&addresses.len()) && addresses.iter().all(|address| is_base_url(address));
-        is_usable.then_some(Invitation { network, addresses, secret, invited })
+        let entrances: Vec<Entrance> = std::iter::from_fn(|| self.entrance()).collect();
+        (1..=MAX_ENTRANCES).contains(&entrances.len()).then_some(Invitation { network, entrances, secret, invited })
+    }
+
+    fn entrance(&mut self) -> Option<Entrance> {
+        let node = u64::from_be_bytes(self.array()?);
+        let end = self.0.iter().position(|byte| *byte == b'\n')?;
+        let text = std::str::from_utf8(self.0.split_off(..=end)?).ok()?.trim_end();
+        let address = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+        is_base_url(&address).then_some(Entrance { address, node })
     }
 
     fn charter(&mut self) -> Option<Option<Charter>> {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::invitation::Invited;
-use super::{Admission, Charter, Expulsion, Invitation, MAX_SUCCESSORS, Scope, Successor, Terms, accepted};
+use super::{Admission, Charter, Entrance, Expulsion, Invitation, MAX_SUCCESSORS, Scope, Successor, Terms, accepted};
 use crate::ids::PublicKey;
 use crate::member::Member;
 use crate::owner::Guest;
@@ -38,6 +38,8 @@ pub struct Papers {
     pub admission: Admission,
     /// The keys that have replaced it, in their order.
     pub successors: Vec<Successor>,
+    /// The members that its invitation named.
+    pub entrances: Vec<Entrance>,
     /// The key of this node's owner, if it lies here.
     owner: Option<SecretKey>,
 }
@@ -59,22 +61,22 @@ impl OwnerKey {
     }
 
     /// Invites that many nodes of this owner, which must join before `until`.
-    pub fn invite(&self, secret: [u8; 32], until: WallTime, nodes: u32, addresses: Vec<String>) -> Invitation {
+    pub fn invite(&self, secret: [u8; 32], until: WallTime, nodes: u32, entrances: Vec<Entrance>) -> Invitation {
         let secret = SecretKey::from(secret);
         let terms = Terms::sign(&self.secret, self.network, secret.public(), until, nodes, None);
-        self.invitation(secret, Invited::Node(self.charter.as_deref().cloned(), terms), addresses)
+        self.invitation(secret, Invited::Node(self.charter.as_deref().cloned(), terms), entrances)
     }
 
     /// Invites another owner, whose first node must join before `until`. `None` unless this is the founder's key.
-    pub fn invite_guest(&self, secret: [u8; 32], until: WallTime, guest: Guest, addresses: Vec<String>) -> Option<Invitation> {
+    pub fn invite_guest(&self, secret: [u8; 32], until: WallTime, guest: Guest, entrances: Vec<Entrance>) -> Option<Invitation> {
         let secret = SecretKey::from(secret);
         let terms = Terms::sign(&self.secret, self.network, secret.public(), until, 1, Some(&guest));
-        self.charter.is_none().then(|| self.invitation(secret, Invited::Guest(guest, terms), addresses))
+        self.charter.is_none().then(|| self.invitation(secret, Invited::Guest(guest, terms), entrances))
     }
 
     /// This key as an invitation that never ends. A node that joins with it has the key.
-    pub fn backup(&self, addresses: Vec<String>) -> Invitation {
-        self.invitation(self.secret.clone(), Invited::KeyHolder(self.charter.as_deref().cloned()), addresses)
+    pub fn backup(&self, entrances: Vec<Entrance>) -> Invitation {
+        self.invitation(self.secret.clone(), Invited::KeyHolder(self.charter.as_deref().cloned()), entrances)
     }
 
     /// Signs that a member, or its owner with all its nodes, is out. Nodes check whether this key may do that.
@@ -82,14 +84,14 @@ impl OwnerKey {
         Expulsion::sign(&self.secret, self.network, member, scope)
     }
 
-    fn invitation(&self, secret: SecretKey, invited: Invited, addresses: Vec<String>) -> Invitation {
-        Invitation { network: self.network, addresses, secret, invited: Box::new(invited) }
+    fn invitation(&self, secret: SecretKey, invited: Invited, entrances: Vec<Entrance>) -> Invitation {
+        Invitation { network: self.network, entrances, secret, invited: Box::new(invited) }
     }
 
     /// The papers of a node that has this key.
-    fn papers(&self, first: PublicKey) -> Papers {
+    fn papers(&self, first: PublicKey, entrances: Vec<Entrance>) -> Papers {
         let secret = self.secret.derive("gossip-cdn 2026 invitation for nodes with the key of their owner");
-        let papers = self.invite(secret.to_bytes(), WallTime(0), 0, Vec::new()).papers(first, &secret);
+        let papers = self.invite(secret.to_bytes(), WallTime(0), 0, entrances).papers(first, &secret);
         Papers { owner: Some(self.secret.clone()), ..papers }
     }
 }
@@ -98,19 +100,21 @@ impl Invitation {
     /// The papers of the node whose id is made from `first`. A new owner's key is derived from `key`, so that the text
     /// of its invitation does not reveal it.
     fn papers(&self, first: PublicKey, key: &SecretKey) -> Papers {
-        let network = self.network;
+        let (network, entrances) = (self.network, self.entrances.clone());
         match (*self.invited).clone() {
             Invited::Node(charter, terms) => {
                 let admission = Admission { charter, terms, accepted: self.secret.sign(&accepted(network, first)) };
-                Papers { network, first, admission, successors: Vec::new(), owner: None }
+                Papers { network, first, admission, successors: Vec::new(), entrances, owner: None }
             }
             Invited::Guest(guest, terms) => {
                 let secret = key.derive("gossip-cdn 2026 key of a new owner");
                 let charter =
                     Charter { guest, key: secret.public(), terms, accepted: self.secret.sign(&accepted(network, secret.public())) };
-                OwnerKey { network, charter: Some(Box::new(charter)), secret }.papers(first)
+                OwnerKey { network, charter: Some(Box::new(charter)), secret }.papers(first, entrances)
             }
-            Invited::KeyHolder(charter) => OwnerKey { network, charter: charter.map(Box::new), secret: self.secret.clone() }.papers(first),
+            Invited::KeyHolder(charter) => {
+                OwnerKey { network, charter: charter.map(Box::new), secret: self.secret.clone() }.papers(first, entrances)
+            }
         }
     }
 }
@@ -119,7 +123,7 @@ impl Entry {
     /// The papers of a new node with that key.
     pub fn papers(&self, key: &SecretKey) -> Papers {
         match self {
-            Self::Found(owner) => owner.papers(key.public()),
+            Self::Found(owner) => owner.papers(key.public(), Vec::new()),
             Self::Invited(invitation) => invitation.papers(key.public(), key),
         }
     }
@@ -140,7 +144,7 @@ impl Papers {
         let is_same = self.successors.last().map_or(self.first, |successor| successor.key) == key.public();
         let (first, successors) = if is_same { (self.first, self.successors.clone()) } else { (key.public(), Vec::new()) };
         let papers = match (self.owner_key(), entry) {
-            (Some(owner), _) => owner.papers(first),
+            (Some(owner), _) => owner.papers(first, self.entrances.clone()),
             (None, Some(Entry::Invited(invitation))) if self.fit(invitation) => invitation.papers(first, key),
             (None, _) => self.clone(),
         };

@@ -2,7 +2,7 @@ use super::*;
 use crate::ids::{BlobId, Sha256Digest};
 use crate::member::MemberState;
 use crate::record::Record;
-use crate::record::tests::{payload, write};
+use crate::record::tests::{node, payload, write};
 use crate::version::{Content, Payload, Version};
 
 fn founder() -> OwnerKey {
@@ -13,12 +13,12 @@ fn network() -> PublicKey {
     invitation(1).network
 }
 
-fn addresses() -> Vec<String> {
-    vec!["http://10.0.0.1:7701".into(), "http://[::1]:1".into()]
+fn entrances() -> Vec<Entrance> {
+    vec![Entrance::new(node(1), "http://10.0.0.1:7701".into()), Entrance::new(node(2), "http://[::1]:1".into())]
 }
 
 fn invitation(nodes: u32) -> Invitation {
-    founder().invite([2; 32], WallTime(1000), nodes, addresses())
+    founder().invite([2; 32], WallTime(1000), nodes, entrances())
 }
 
 fn ada() -> Guest {
@@ -26,7 +26,7 @@ fn ada() -> Guest {
 }
 
 fn for_ada() -> Invitation {
-    founder().invite_guest([3; 32], WallTime(1000), ada(), addresses()).unwrap()
+    founder().invite_guest([3; 32], WallTime(1000), ada(), entrances()).unwrap()
 }
 
 fn key_of_ada() -> OwnerKey {
@@ -55,8 +55,8 @@ fn joins(invitation: &Invitation, now: u64, known: &[Member]) -> Result<(), NotA
 #[test]
 fn every_kind_of_invitation_is_read_back_from_its_text_and_admits_the_node_that_accepts_it() {
     assert!(invitation(1).to_string().len() < 250);
-    let of_ada = key_of_ada().invite([4; 32], WallTime(5), 1, addresses());
-    let kinds = [invitation(1), for_ada(), of_ada, founder().backup(addresses()), key_of_ada().backup(addresses())];
+    let of_ada = key_of_ada().invite([4; 32], WallTime(5), 1, entrances());
+    let kinds = [invitation(1), for_ada(), of_ada, founder().backup(entrances()), key_of_ada().backup(entrances())];
     for (made, (owner, has_key)) in kinds.into_iter().zip([(0, false), (7, true), (7, false), (0, true), (7, true)]) {
         assert_eq!(format!(" {made}\n").parse(), Ok(made.clone()));
         let Papers { admission, first, .. } = joined(9, &made).papers;
@@ -88,7 +88,7 @@ fn a_text_that_was_cut_or_changed_anywhere_is_no_invitation() {
 
 #[test]
 fn an_invitation_is_for_so_many_nodes_and_ends() {
-    let (two, backup) = (invitation(2), founder().backup(addresses()));
+    let (two, backup) = (invitation(2), founder().backup(entrances()));
     let others = [member(11, &two), member(12, &backup)];
     assert_eq!(joins(&two, 1000, &others), Ok(()));
     assert_eq!(joins(&two, 1001, &others), Err(NotAdmitted::Ended));
@@ -102,8 +102,8 @@ fn a_guest_comes_once_and_in_time_and_then_brings_its_own_nodes_but_no_guests() 
     assert_eq!(joins(&for_ada(), 1000, &[]), Ok(()));
     assert_eq!(joins(&for_ada(), 1001, &[]), Err(NotAdmitted::Ended));
     assert_eq!(joins(&for_ada(), 0, &first), Err(NotAdmitted::Used));
-    assert_eq!(joins(&key_of_ada().invite([4; 32], WallTime(9000), 1, addresses()), 5000, &first), Ok(()));
-    assert_eq!(key_of_ada().invite_guest([5; 32], WallTime(9000), ada(), addresses()), None);
+    assert_eq!(joins(&key_of_ada().invite([4; 32], WallTime(9000), 1, entrances()), 5000, &first), Ok(()));
+    assert_eq!(key_of_ada().invite_guest([5; 32], WallTime(9000), ada(), entrances()), None);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn an_owner_expels_its_own_nodes_and_the_founder_everybody() {
     let gone = out(founder(), &ours, Scope::Node);
     assert_eq!(serde_json::from_str::<Member>(&serde_json::to_string(&gone).unwrap()).unwrap(), gone);
     assert_eq!(joins(&invitation(9), 0, &[gone]), Err(NotAdmitted::Ended));
-    assert_eq!(joins(&key_of_ada().backup(addresses()), 0, &[out(founder(), &hers, Scope::Owner)]), Err(NotAdmitted::Expelled));
+    assert_eq!(joins(&key_of_ada().backup(entrances()), 0, &[out(founder(), &hers, Scope::Owner)]), Err(NotAdmitted::Expelled));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn the_signature_of_a_version_covers_all_of_it_and_its_guid() {
 
 #[test]
 fn an_invitation_that_was_used_too_often_is_noticed() {
-    for (invitation, found) in [(invitation(1), 2), (invitation(2), 0), (for_ada(), 2), (founder().backup(addresses()), 0)] {
+    for (invitation, found) in [(invitation(1), 2), (invitation(2), 0), (for_ada(), 2), (founder().backup(entrances()), 0)] {
         assert_eq!(overbooked([member(11, &invitation), member(12, &invitation)].iter()).len(), found);
     }
 }

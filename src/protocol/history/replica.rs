@@ -87,6 +87,11 @@ pub trait Network {
     /// Whether that node has answered this one at its address, and is no mere reader of the history.
     fn has_met(&self, node: NodeId) -> bool;
 
+    /// The name under which that node takes a place. All nodes of a guest share one.
+    fn account(&self, node: NodeId) -> NodeId {
+        node
+    }
+
     /// At most `n` random live peers.
     fn few(&self, n: usize, rng: &mut ChaCha8Rng) -> Vec<NodeId>;
 

@@ -1,7 +1,7 @@
 //! Who belongs to a closed network, and which claims about its members a node takes. In an open network every node
 //! belongs, and no claim is signed.
 
-use crate::admission::{MAX_NODES_OF_GUEST, NotAdmitted};
+use crate::admission::{MAX_NODES_OF_GUEST, NotAdmitted, Scope};
 use crate::allowance;
 use crate::horizon::MODEST;
 use crate::ids::{NodeId, PublicKey};
@@ -18,9 +18,8 @@ use crate::wire::{Answer, Envelope, MembersRequest, Request};
 pub(super) enum Informant {
     /// A node that has shown its key.
     Node(NodeId),
-    /// The address through which an operator has this node enter the network. The members there came long ago, with
-    /// invitations that have ended.
-    Entrance,
+    /// An address to which an operator has just introduced this node.
+    Introduced,
     /// A bootstrap node, or any other address.
     Unknown,
 }
@@ -51,7 +50,7 @@ impl<S: Store> Node<S> {
     /// shows its claim in an exchange of members.
     pub(super) fn hears(&self, now: Now, request: &Envelope<Request>) -> Result<NodeId, NotAdmitted> {
         // Others may not know it yet.
-        if self.expelled {
+        if self.expelled.is_some() {
             return Err(NotAdmitted::Outside);
         }
         let known = self.member_with(request.sender);
@@ -129,6 +128,10 @@ impl<S: Store> Node<S> {
         matches!(from, Informant::Node(from) if self.membership.speaks_for(from, claim.owner()))
     }
 
+    fn is_entrance(&self, node: NodeId) -> bool {
+        self.credentials.iter().flat_map(|credentials| &credentials.papers.entrances).any(|entrance| entrance.is(node))
+    }
+
     fn is_proven(&self, claim: &Member) -> bool {
         self.network().is_some_and(|network| claim.is_proven(network, self.membership.member(claim.id)))
     }
@@ -136,13 +139,21 @@ impl<S: Store> Node<S> {
     /// Whether a node that is no member yet may become one now, if the signatures of its claim hold.
     fn lets_in(&self, now: Now, from: Informant, claim: &Member) -> Result<(), NotAdmitted> {
         let proof = claim.proof.as_ref().ok_or(NotAdmitted::Uninvited)?;
-        if from == Informant::Entrance || matches!(from, Informant::Node(from) if self.membership.trusts(from)) {
+        let is_lost =
+            || !self.membership.others().any(|(member, _)| self.membership.trusts(member.id) && self.membership.has_met(member.id));
+        let is_believed = match from {
+            // An owner that has lost all its nodes learns of them from the guest through which it enters.
+            Informant::Node(from) => self.membership.trusts(from) || self.is_entrance(from) && is_lost(),
+            Informant::Introduced => true,
+            Informant::Unknown => false,
+        };
+        if is_believed || self.is_entrance(claim.id) {
             return Ok(());
         }
         let known = self.membership.proofs_of(claim.owner());
         if claim.charter().is_some() && known.len() >= MAX_NODES_OF_GUEST {
             Err(NotAdmitted::TooMany)
-        } else if claim.is_expelled() || self.vouches_for(from, claim) {
+        } else if proof.expelled() == Some(Scope::Owner) || self.vouches_for(from, claim) {
             Ok(())
         } else {
             proof.admission.joins(now.wall, &known)

@@ -235,7 +235,7 @@ impl<S: Store> Node<S> {
             wanted: self.transfers.count(),
             live_members: self.membership.met_count() + 1,
             local_health: self.membership.patience(),
-            refused: if self.expelled { Some(NotAdmitted::Expelled.to_string()) } else { self.refused.clone() },
+            refused: if self.expelled.is_some() { Some(NotAdmitted::Expelled.to_string()) } else { self.refused.clone() },
             bootstraps: self.contacts.registrations(),
             counters: self.counters,
             history: self.history_status(now),
@@ -245,7 +245,9 @@ impl<S: Store> Node<S> {
 
     /// The members that this node knows, itself first.
     pub fn members(&self, now: Now) -> Vec<MemberView> {
-        let me = MemberView { member: self.membership.me().clone(), is_self: true, last_heard: Some(std::time::Duration::ZERO) };
+        let me = self.membership.me();
+        let member = self.expelled.map_or_else(|| me.clone(), |expulsion| me.expelled(expulsion));
+        let me = MemberView { member, is_self: true, last_heard: Some(std::time::Duration::ZERO) };
         let others = self.membership.others().map(|(member, heard)| MemberView {
             member: self.as_seen(member),
             is_self: false,

@@ -76,7 +76,7 @@ impl<S: Store> Node<S> {
 
     /// This node itself is expelled, as that claim shows.
     pub(super) fn on_expelled(&mut self, own: Member, out: &mut Outbox) {
-        if !std::mem::replace(&mut self.expelled, true) {
+        if std::mem::replace(&mut self.expelled, own.expulsion()).is_none() {
             out.push(Output::Event(Event::Expelled));
             self.persist(Persist { members: vec![own], ..Persist::default() }, After::default(), out);
         }

@@ -81,10 +81,10 @@ impl<S: Store> Node<S> {
             }
             return self.membership.on_complete();
         }
-        // The call expected no key, so the answer may name any sender. The exchange that follows does expect one.
-        let is_named = asked || self.contacts.introduced().iter().any(|named| named == address);
-        let is_new = !self.membership.others().any(|(member, _)| self.membership.trusts(member.id) && self.membership.has_met(member.id));
-        let changed = self.take_members(now, if is_named && is_new { Informant::Entrance } else { Informant::Unknown }, members, out);
+        // The call expected no key, so the answer may name any sender. The other members come with the exchange that
+        // follows, which does expect one.
+        let own = members.into_iter().find(|claim| claim.id == sender).into_iter().collect();
+        let changed = self.take_members(now, if asked { Informant::Introduced } else { Informant::Unknown }, own, out);
         if changed.contains(&sender) {
             self.begin_exchange(now, sender, out);
         }

@@ -75,7 +75,7 @@ impl<S: Store> Node<S> {
                 continue;
             }
             let versions = self.genuine(now, from, id, &before, versions, out);
-            if self.is_evidence(id, &before, &versions) && self.is_outwritten(now, &before, &versions) {
+            if self.is_evidence(id) && self.is_outwritten(now, &before, &versions) {
                 return Ok(vec![]);
             }
             let ground = if is_planted(Bug::StaleRumor) && via == Via::Rumor { &Record::default() } else { &before };

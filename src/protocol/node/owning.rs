@@ -6,20 +6,28 @@
 //! 3. The check does not ask whether the origin was expelled since. Otherwise nodes that got a version before the
 //!    expulsion would differ from the others for ever.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::{IteratorRandom, SliceRandom};
 
 use crate::allowance;
 use crate::horizon::Horizon;
-use crate::ids::{BlobId, NodeId};
+use crate::ids::{BlobId, ContentHash, NodeId};
 use crate::io::{Misbehaviour, Outbox};
+use crate::item::KeyHash;
 use crate::member::Member;
 use crate::node::Node;
 use crate::owner::OwnerId;
 use crate::planted::{Bug, is_planted};
 use crate::record::Record;
-use crate::store::Store;
+use crate::store::{Missing, Store, StoreFault};
 use crate::time::Now;
 use crate::version::Version;
+
+/// How many of the records that name one payload are read at a time.
+const MAX_CLAIMANTS: usize = 1024;
 
 impl<S: Store> Node<S> {
     /// Whether clients may write that blob here. The founder's nodes may also clear away what an expelled guest left.
@@ -53,11 +61,25 @@ impl<S: Store> Node<S> {
         genuine
     }
 
-    /// Whether a record can show that another node has this one's key. Other owners can write any stamp of this node into
-    /// the clocks of their own blobs and of common ones, but they cannot make this node the origin of a version.
-    pub(super) fn is_evidence(&self, blob: BlobId, ours: &Record, theirs: &Record) -> bool {
-        let is_forgotten = |version: &Version| version.origin == self.id() && !ours.covers(version);
-        self.credentials.is_none() || blob.owner() == Some(self.membership.me().owner()) || theirs.versions().iter().any(is_forgotten)
+    /// Whether the record of a blob can show that another node has this one's key. Other owners can write any stamp of
+    /// this node into the clocks of their own blobs and of common ones.
+    pub(super) fn is_evidence(&self, blob: BlobId) -> bool {
+        self.credentials.is_none() || blob.owner() == Some(self.membership.me().owner())
+    }
+
+    /// A payload as some record names it, with each owner as likely as any other. A guest can name another owner's
+    /// payload with a false size, under which no node has it.
+    pub(super) fn as_any_owner_names(&mut self, hash: ContentHash) -> Result<Option<Missing>, StoreFault> {
+        let mut claimants = self.records.store().claimants(hash, KeyHash(0), MAX_CLAIMANTS)?;
+        if claimants.len() == MAX_CLAIMANTS {
+            claimants.extend(self.records.store().claimants(hash, KeyHash(self.rng.random()), MAX_CLAIMANTS)?);
+        }
+        claimants.shuffle(&mut self.rng);
+        let of_owners: BTreeMap<_, _> = claimants.into_iter().map(|key| (key.blob.owner(), key)).collect();
+        let Some(key) = of_owners.into_values().choose(&mut self.rng) else { return Ok(None) };
+        let record = self.records.record(key)?;
+        let named = record.versions().iter().filter_map(|version| version.content.payload()).filter(|payload| payload.hash == hash);
+        Ok(named.choose(&mut self.rng).map(|payload| Missing { hash, size: payload.size, key }))
     }
 
     /// Adds to the debt of a node's owner, unless the node is trusted.

@@ -86,7 +86,7 @@ impl<S: Store> Node<S> {
         if self.debt(now, peer) >= allowance::REFUSED {
             return Err(BUSY);
         }
-        self.charge(now, peer, allowance::of_request(request.kind()));
+        self.charge(now, peer, allowance::of_request(request));
         match request {
             Request::Cells(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_) if self.snapshot.is_under_way() => Err(BUSY),
             Request::Partitions(_) | Request::Sketches(_) | Request::Items(_) | Request::Records(_) | Request::Snapshot(_) => {

@@ -57,7 +57,7 @@ impl<S: Store> Node<S> {
         let call = OwnCall(self.number());
         self.calls.insert(call, purpose);
         // No other node listens to one that was expelled.
-        if !self.expelled && self.membership.may_call(&target) {
+        if self.expelled.is_none() && self.membership.may_call(&target) {
             out.push(Output::Call(call, target, self.envelope(request)));
         } else {
             self.held_back.push(call);
@@ -114,7 +114,10 @@ impl<S: Store> Node<S> {
         let thousandths = self.rng.random_range(900..1100_u32);
         let interval = if self.telling.wants_company() { EXCHANGE_INTERVAL / 10 } else { EXCHANGE_INTERVAL };
         self.next_exchange = now.instant + interval * thousandths / 1000;
-        if let Some(peer) = self.membership.pick(&mut self.rng) {
+        if self.telling.wants_company() {
+            // As long as fewer than two are met, one of these is a stranger.
+            self.membership.pick_some(2, &[], &mut self.rng).into_iter().for_each(|peer| self.begin_exchange(now, peer, out));
+        } else if let Some(peer) = self.membership.pick(&mut self.rng) {
             self.begin_exchange(now, peer, out);
         }
     }
@@ -163,6 +166,12 @@ impl<S: Store> Node<S> {
                     let waiters = self.transfers.pause(hash, now.instant);
                     out.extend(in_vain.then_some(Output::Event(Event::NoHolder(hash))));
                     tell_no_holder(waiters, out);
+                    if self.credentials.is_some()
+                        && !is_planted(Bug::FirstSizeKept)
+                        && let Some(named) = self.as_any_owner_names(hash)?
+                    {
+                        self.transfers.try_next(named);
+                    }
                 }
                 // The version was covered meanwhile, so this node does not need these bytes. Clients that wait for a
                 // transfer under way may still have them.

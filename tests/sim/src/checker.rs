@@ -72,6 +72,8 @@ pub(crate) struct Checker {
     /// The greatest incarnation of each node that is on a disk.
     issued: BTreeMap<NodeId, u64>,
     memory: Memory,
+    /// The payloads that wild blobs have named. A node may keep them.
+    wild: BTreeSet<ContentHash>,
     now: u64,
     failure: Option<String>,
     acknowledged: u64,
@@ -125,7 +127,7 @@ impl Checker {
     pub(crate) fn on_change(&mut self, host: usize, own: uuid::Uuid, before: &Record, change: &RecordChange, writing: Option<&Writing>) {
         let (blob, record) = (change.key.blob, &change.record);
         if is_wild(blob) {
-            return;
+            return self.wild.extend(record.versions().iter().filter_map(|version| Some(version.content.payload()?.hash)));
         }
         for version in record.versions() {
             let held = before.versions().contains(version);
@@ -272,7 +274,7 @@ impl Checker {
     /// A node has deleted the bytes of a version.
     pub(crate) fn on_dropped(&mut self, host: usize, dropped: &Dropped) {
         let Dropped { key, version, held } = dropped;
-        let covered = held.iter().any(|other| self.covers(key.blob, *other, *version));
+        let covered = is_wild(key.blob) || held.iter().any(|other| self.covers(key.blob, *other, *version));
         self.require(covered, || format!("n{host} deleted the bytes of {version} of {} too early", key.blob));
     }
 
@@ -330,6 +332,7 @@ impl Checker {
         }
         // The bytes of a covered version stay until the bytes of the covering version arrive.
         named.extend(waiting.iter().filter_map(|blob| self.made.get(blob)).flat_map(|versions| versions.values().filter_map(Made::hash)));
+        named.extend(&self.wild);
         if let Some(hash) = platter.unfounded() {
             return Some(format!("n{host} says that the bytes {hash} are here, and has no file of them"));
         }

@@ -82,7 +82,7 @@ impl Client {
         self.next += 1;
         // Now and then the same bytes come again, under any blob, because payloads are shared.
         let seed = if rng.random_ratio(1, 6) { rng.random_range(0..self.next) } else { self.next };
-        let size = if seed.is_multiple_of(5) { 1 << 20 } else { 100 + seed };
+        let size = size_of(seed);
         let live: Vec<_> = record.versions().iter().filter(|version| version.content.payload().is_some()).collect();
         let mut wish = match (blob, rng.random_range(0..10)) {
             (Some(blob), 0..3) => Wish::delete(blob),
@@ -95,6 +95,11 @@ impl Client {
         }
         wish
     }
+}
+
+/// The size of the clients' payload with that number.
+pub(crate) fn size_of(seed: u64) -> u64 {
+    if seed.is_multiple_of(5) { 1 << 20 } else { 100 + seed }
 }
 
 fn expectation(record: &Record, rng: &mut ChaCha8Rng) -> Expect {

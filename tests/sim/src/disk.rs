@@ -374,6 +374,11 @@ impl Store for View {
         Ok(platter.missing.range((from, Bound::Unbounded)).take(limit).map(|(_, missing)| missing.clone()).collect())
     }
 
+    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+        let platter = self.0.borrow();
+        Ok(platter.owners.get(&hash).into_iter().flat_map(|(_, keys)| keys).filter(|key| key.hash >= from).take(limit).copied().collect())
+    }
+
     fn payload_bytes(&self) -> Result<u64, StoreFault> {
         Ok(self.0.borrow().payload_bytes)
     }

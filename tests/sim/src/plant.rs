@@ -20,8 +20,15 @@ pub const ENOUGH: u64 = 500;
 const AT_ONCE: usize = 2;
 
 /// The bugs that show only where an owner is hostile.
-const AMONG_OWNERS: [Bug; 6] =
-    [Bug::ClaimUnchecked, Bug::SlanderBelieved, Bug::VersionUnchecked, Bug::OwnerUnchecked, Bug::ReaderBelieved, Bug::GuestCountedTwice];
+const AMONG_OWNERS: [Bug; 7] = [
+    Bug::ClaimUnchecked,
+    Bug::SlanderBelieved,
+    Bug::VersionUnchecked,
+    Bug::OwnerUnchecked,
+    Bug::ReaderBelieved,
+    Bug::GuestCountedTwice,
+    Bug::FirstSizeKept,
+];
 
 /// A bug put in on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

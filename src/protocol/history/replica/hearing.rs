@@ -67,15 +67,17 @@ impl Replica {
                 self.forks.compare(world, from, theirs, out);
                 Some(HistoryAnswer::Link(self.forks.link(theirs.slot, world.store)))
             }
-            Ask::UpdateMe(request) => Some(if self.sending.admit(from, world.network.has_met(from), world.now.instant) {
-                self.ordered.transaction.on_signal(Signal::UpdateMeRequestReceived, world.now.instant);
-                let update = sending::page(&request, world.store)?;
-                self.sending.on_sent(from, update.next.is_none());
-                self.ordered.transaction.on_signal(Signal::UpdateByRequestSent, world.now.instant);
-                HistoryAnswer::Update(update)
-            } else {
-                HistoryAnswer::Busy
-            }),
+            Ask::UpdateMe(request) => {
+                Some(if self.sending.admit(world.network.account(from), world.network.has_met(from), world.now.instant) {
+                    self.ordered.transaction.on_signal(Signal::UpdateMeRequestReceived, world.now.instant);
+                    let update = sending::page(&request, world.store)?;
+                    self.sending.on_sent(world.network.account(from), update.next.is_none());
+                    self.ordered.transaction.on_signal(Signal::UpdateByRequestSent, world.now.instant);
+                    HistoryAnswer::Update(update)
+                } else {
+                    HistoryAnswer::Busy
+                })
+            }
             Ask::Seat(slot) => {
                 if slot >= self.ordered.decided() && self.causal.epoch().voters.contains(&self.me) {
                     self.seats.on_candidate(from, world.now.instant);

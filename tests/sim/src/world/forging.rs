@@ -16,7 +16,7 @@ use gossip_cdn_protocol::member::Suspicion;
 use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Envelope, MembersRequest, Receipt, Receipts, RecordEntry, Request, Rumors, VERSION};
-use gossip_cdn_protocol::{BlobId, Content, Member, MemberState, NodeId, Record, Stamp, VectorClock, Version, WallTime, io};
+use gossip_cdn_protocol::{BlobId, Content, Member, MemberState, NodeId, Payload, Record, Stamp, VectorClock, Version, WallTime, io};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -26,7 +26,7 @@ use uuid::Uuid;
 use super::owners::HOSTILE;
 use super::{CLUSTER, Event, SECOND, World};
 use crate::checker::WILD;
-use crate::client::Wish;
+use crate::client::{Wish, size_of};
 use crate::faults::FaultKind;
 use crate::hostile::Liar;
 
@@ -79,12 +79,14 @@ impl Forger {
         }
     }
 
-    /// A version in the name of `origin` that covers `clock`, signed by the puppet. Its bytes do not exist.
+    /// A version in the name of `origin` that covers `clock`, signed by the puppet. It is a tombstone, or names bytes
+    /// that a client may upload, with a false size.
     fn version(&self, blob: BlobId, origin: NodeId, stamp: Stamp, mut clock: VectorClock, rng: &mut ChaCha8Rng) -> Version {
         let stamp = stamp.max(Stamp(clock.greatest().0 + 1));
         clock.include(origin, stamp);
-        let content = match Wish::put(None, rng.random::<u64>() | 1 << 63, 1 << rng.random_range(0..20)).write.change {
-            io::Change::Put(payload) if rng.random_ratio(1, 4) => Content::Payload(payload),
+        let seed = rng.random_range(0..150);
+        let content = match Wish::put(None, seed, size_of(seed)).write.change {
+            io::Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
             io::Change::Put(_) | io::Change::Delete | io::Change::Restore(_) => Content::Tombstone,
         };
         let mut version = Version { stamp, origin, content, clock, more: Default::default() };

@@ -112,6 +112,10 @@ impl World {
     pub(super) fn write_by_dice(&mut self) {
         let live: Vec<usize> = self.honest().filter(|host| host.core.is_some()).map(|host| host.number).collect();
         if live.is_empty() {
+            // Only hostile hosts may be left for most of a seed, so an operator starts an honest one.
+            if self.settings.owners {
+                self.start_process(0);
+            }
             self.at(self.now + SECOND / 2, Event::Write);
             return;
         }
