@@ -33,6 +33,8 @@
 //! | what an upload does | `blobs/put.rs` |
 //! | how two nodes find their differences | `protocol/reconciliation.rs` |
 //! | how a new node gets all records | `protocol/snapshot.rs` |
+//! | who belongs to a closed network, and whose word counts there | `protocol/admission.rs`, `protocol/membership/trust.rs` |
+//! | which owner may write a blob | `protocol/node/owning.rs` |
 //! | the order of messages | `protocol/history.rs` |
 //! | which nodes vote on messages | `protocol/history/seats.rs` |
 //! | a full disk, a damaged payload | `store/reserve.rs`, `store/payloads.rs` |

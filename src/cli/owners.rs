@@ -101,8 +101,8 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
             Expelled::Node(id) => (
                 format!("/members/{id}/expel"),
                 format!(
-                    "{id} is expelled, and the invitation with which it came has ended. It keeps what its machine has: copies of blobs, \
-                     and perhaps the --write-token or its owner's key."
+                    "{id} is expelled. Its invitation, the tokens and links that it made, and all key pairs of its owner have ended. It \
+                     keeps its copies of blobs, and perhaps the --write-token or its owner's key."
                 ),
             ),
             Expelled::Guest(name) => (

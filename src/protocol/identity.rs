@@ -15,8 +15,8 @@
 //!    then both are alone with theirs.
 //! 4. A node believes what others say of its past only while it may have forgotten some of it: until [`DOUBT`] after
 //!    another node first answered it in this life. Later it refutes such a claim with a greater incarnation. A copy
-//!    that starts later is still in its own first minute, so the copy gives way. Claims and records are not signed, so
-//!    a liar can still make a node that has just started give up its key.
+//!    that starts later is still in its own first minute, so the copy gives way. An open network signs nothing, so
+//!    there a liar can still make a node that has just started give up its key.
 //! 5. A key that replaced another one in this life never belonged to another node. The node keeps it, whatever others
 //!    say.
 

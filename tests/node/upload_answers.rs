@@ -46,7 +46,7 @@ fn ids_that_the_node_makes_are_random_guids_lower_case_and_hyphenated() {
         let path = node.upload("a.txt", b"a");
         let id = path.strip_prefix("/blobs/").unwrap();
         let guid: uuid::Uuid = id.parse().unwrap();
-        assert_eq!(guid.get_version_num(), 4, "{id}");
+        assert_eq!(guid.get_version_num(), 8, "{id}");
         assert_eq!(guid.hyphenated().to_string(), id);
     }
 }
