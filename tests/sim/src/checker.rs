@@ -147,7 +147,9 @@ impl Checker {
         for (n, version) in record.versions().iter().enumerate() {
             let covered = record.versions().iter().any(|other| self.covers_there(blob, other, version));
             self.require(!covered, || format!("n{host} keeps version {} of {blob}, which another there covers", version.id()));
-            let ordered = n == 0 || record.versions()[n - 1].id() > version.id();
+            let ordered = n == 0
+                || record.versions()[n - 1].id() > version.id()
+                || record.versions()[n - 1].id() == version.id() && self.memory.has_twin(blob, version.id());
             self.require(ordered, || format!("n{host} orders the versions of {blob} in another way"));
         }
     }
@@ -209,6 +211,9 @@ impl Checker {
 
     /// A record became durable at a node.
     pub(crate) fn on_durable(&mut self, host: usize, change: &RecordChange) {
+        if let Some(merged) = self.memory.ambiguous.get_mut(&change.key.blob) {
+            merged.merge(&change.record);
+        }
         let Some(versions) = self.made.get_mut(&change.key.blob) else { return };
         for version in change.record.versions() {
             let twin = self.memory.has_twin(change.key.blob, version.id());
@@ -287,7 +292,10 @@ impl Checker {
             let covered: BTreeSet<&VersionId> = durable.iter().flat_map(|(_, made)| &made.covers).collect();
             let by_name = |id: VersionId| durable.iter().any(|(upper, _)| self.covers_by_name(*blob, **upper, id));
             let live = durable.iter().map(|(id, _)| **id).filter(|id| !covered.contains(id) && !by_name(*id));
-            let live: BTreeSet<VersionId> = live.collect();
+            let live: BTreeSet<VersionId> = match self.memory.ambiguous.get(blob) {
+                Some(merged) => merged.versions().iter().map(Version::id).collect(),
+                None => live.collect(),
+            };
             if !live.is_empty() {
                 expected.insert(*blob, live);
             }

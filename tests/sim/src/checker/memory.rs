@@ -17,6 +17,8 @@
 //!    A version written under that key since then is covered by every version whose vector clock covers it, whatever
 //!    the writers had seen, because every core must take it so. The usual rule holds for all other versions, and for
 //!    those under a key taken since.
+//! 6. Two holders of one key can give the same name to two versions of which neither covers the other. Nodes keep both.
+//!    Names then no longer tell the versions of that blob apart, so their vector clocks decide which must stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +45,8 @@ pub(super) struct Memory {
     changes: Vec<u64>,
     /// Versions that are covered by another version of the same name, with everything that their writers had seen.
     twins: Vec<Twin>,
+    /// For the blobs of rule 6: all durable versions, merged.
+    pub(super) ambiguous: BTreeMap<BlobId, Record>,
 }
 
 #[derive(Debug)]
@@ -185,6 +189,12 @@ impl Checker {
         if self.memory.doubtful.is_empty() {
             return false;
         }
+        if self.memory.ambiguous.contains_key(&blob) {
+            let named = |id| {
+                self.made(blob, id).map(|made| &made.version).into_iter().chain(self.memory.twins_of(blob, id).map(|twin| &twin.version))
+            };
+            return named(upper).any(|upper| named(lower).any(|lower| upper.dominates(lower)));
+        }
         let (Some(upper), Some(lower)) = (self.made(blob, upper), self.made(blob, lower)) else { return false };
         self.memory.is_doubtful(lower.version.origin, lower.at) && upper.version.dominates(&lower.version)
     }
@@ -218,8 +228,13 @@ impl Checker {
         (made.version != *version).then(|| version.dominates(&made.version))
     }
 
-    /// Adds a version that another version of the same name covers.
+    /// Adds a version whose name another one has, which it does not cover.
     pub(super) fn add_twin(&mut self, blob: BlobId, version: Version, covers: BTreeSet<VersionId>) {
+        if self.made(blob, version.id()).is_some_and(|made| !made.version.dominates(&version)) {
+            let live = self.expected().remove(&blob).unwrap_or_default();
+            let durable: Vec<Version> = live.into_iter().filter_map(|id| self.made(blob, id)).map(|made| made.version.clone()).collect();
+            self.memory.ambiguous.entry(blob).or_insert(durable.into());
+        }
         self.memory.twins.push(Twin { blob, version, covers });
     }
 
