@@ -277,8 +277,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
-    let tls = tls(own_key(&store).server(), certificate, renewed);
-    let (server, streams) = serve(&config, (listener, tls), &advertised, (&store, scrub), &handle, &tasks, health)?;
+    let (server, streams) = serve(&config, (listener, certificate, renewed), &advertised, (&store, scrub), &handle, &tasks, health)?;
     if let Some(renewer) = renewer {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
     }
@@ -398,7 +397,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
 
 fn serve(
     config: &NodeConfig,
-    (listener, tls): (TcpListener, serve::ChooseTls),
+    (listener, certificate, renewed): (TcpListener, Option<Certificate>, Option<Renewed>),
     advertised: &str,
     (store, scrub): (&Store, Scrub),
     driver: &Handle,
@@ -422,6 +421,7 @@ fn serve(
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.ailment()));
     let own = own_key(store);
+    let tls = tls(own.server(), Data::clone(&peers), certificate, renewed);
     let app = move || {
         let peers = Data::clone(&peers);
         App::new()
@@ -450,12 +450,12 @@ fn serve(
 
 /// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes offer
 /// to take a key in place of a certificate.
-fn tls(for_nodes: ServerConfig, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
+fn tls(for_nodes: ServerConfig, peers: Data<PeerContext>, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
     let for_nodes = Arc::new(for_nodes);
-    Arc::new(move |hello: &ClientHello<'_>| {
+    Arc::new(move |hello: &ClientHello<'_>, from| {
         let is_node = hello.server_cert_types().is_some_and(|types| types.contains(&CertificateType::RawPublicKey));
         let for_client = || certificate.as_ref().map(Certificate::config).or_else(|| renewed.as_ref()?.config(hello));
-        (!is_node).then(for_client).flatten().unwrap_or_else(|| Arc::clone(&for_nodes))
+        (!is_node).then(for_client).flatten().or_else(|| peers.shakes_hands(from).then(|| Arc::clone(&for_nodes)))
     })
 }
 

@@ -13,10 +13,11 @@
 
 mod bodies;
 mod errors;
+mod handshakes;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use actix_web::dev::{Extensions, RequestHead};
@@ -43,6 +44,7 @@ use tokio::time::timeout_at;
 use crate::driver::Handle;
 use crate::peers::{Pace, frame_head};
 use bodies::{Bodies, Share};
+use handshakes::Handshakes;
 
 /// How much of an encoded payload goes to the network at once.
 const PIECE: usize = 256 << 10;
@@ -66,17 +68,34 @@ pub struct PeerContext {
     /// Runs transfers outside their connections.
     pub tasks: Tasks,
     is_closed: bool,
+    handshakes: Handshakes,
     bodies: Bodies,
     sending: Arc<Semaphore>,
     sending_to_guests: Arc<Semaphore>,
 }
 
 impl PeerContext {
+    /// Whether to answer a TLS hello from that address with this node's key.
+    pub fn shakes_hands(&self, from: Option<SocketAddr>) -> bool {
+        !self.is_closed || from.is_none_or(|from| self.handshakes.admit(from.ip()))
+    }
+
     /// Makes a context for the node of that store.
     pub fn new(store: Store, driver: Handle, cluster: String, strangers: Arc<Strangers>, tasks: Tasks) -> Self {
         let [sending, sending_to_guests] = [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
         let is_closed = store.identity().papers.is_some();
-        Self { store, driver, cluster, strangers, tasks, is_closed, bodies: Bodies::default(), sending, sending_to_guests }
+        Self {
+            store,
+            driver,
+            cluster,
+            strangers,
+            tasks,
+            is_closed,
+            handshakes: Handshakes::default(),
+            bodies: Bodies::default(),
+            sending,
+            sending_to_guests,
+        }
     }
 }
 
@@ -207,7 +226,12 @@ async fn on_call(kind: Kind, request: &HttpRequest, body: Payload, context: &Pee
     let message = context.bodies.read(json, move |json| with_head(json, kind.read_request(json))).await?;
     let message = ours(head, context, caller, message)?;
     match context.driver.request(message).await.map_err(|stopped| errors::unable(&stopped))? {
-        Ok(answer) => Ok(HttpResponse::Ok().json(answer)),
+        Ok(answer) => {
+            if let Some(from) = head.peer_addr.filter(|_| context.is_closed) {
+                context.handshakes.on_member(from.ip());
+            }
+            Ok(HttpResponse::Ok().json(answer))
+        }
         Err(refusal) => Err(errors::refused(&refusal)),
     }
 }

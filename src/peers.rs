@@ -268,7 +268,7 @@ mod tests {
         let listener = serve::listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let key = Arc::new(OwnKey::new(|| [2; 32]).server());
-        let tls: serve::ChooseTls = Arc::new(move |_| Arc::clone(&key));
+        let tls: serve::ChooseTls = Arc::new(move |_, _| Some(Arc::clone(&key)));
         let settings = serve::Settings { workers: Some(1), drain: Duration::ZERO, tls: Some(tls) };
         actix_web::rt::spawn(serve::serve(listener, settings, app, |_, _| ()).unwrap());
         address

@@ -80,8 +80,8 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     })
 }
 
-/// Chooses how to answer a client that begins with TLS.
-pub type ChooseTls = Arc<dyn Fn(&ClientHello<'_>) -> Arc<ServerConfig> + Send + Sync>;
+/// Chooses how to answer a client at that address that begins with TLS; `None` closes the connection.
+pub type ChooseTls = Arc<dyn Fn(&ClientHello<'_>, Option<SocketAddr>) -> Option<Arc<ServerConfig>> + Send + Sync>;
 
 /// Serves an application, which each thread makes anew. `greet` sees each connection before its first request. Poll the
 /// result, or spawn it.
@@ -142,7 +142,7 @@ async fn accept(tcp: TcpStream, tls: Option<ChooseTls>) -> Result<(Stream, Proto
         }
         let shaking = async {
             let begun = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-            let config = choose(&begun.client_hello());
+            let config = choose(&begun.client_hello(), peer).ok_or(io::ErrorKind::ConnectionRefused)?;
             begun.into_stream_with(config, |connection| connection.set_buffer_limit(Some(TLS_BUFFER))).await
         };
         Ok(Stream::Tls(Box::new(timeout(HANDSHAKE_TIMEOUT, shaking).await??.into())))

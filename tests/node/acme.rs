@@ -79,6 +79,7 @@ impl Authority {
 }
 
 impl Drop for Authority {
+    #[expect(clippy::print_stderr, reason = "a test that fails shows the log of the authority")]
     fn drop(&mut self) {
         self.stop();
         eprintln!("{}", fs::read_to_string(self.path("log")).unwrap_or_default());

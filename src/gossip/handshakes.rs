@@ -1,0 +1,76 @@
+//! How many TLS handshakes with a node's key a stranger gets. A node learns who calls only at the end of a handshake,
+//! which costs twice as much as all the rest of a refused call.
+//!
+//! 1. One address gets [`MOST`] handshakes in [`SPAN`]. Further connections are closed after their hello.
+//! 2. An address from which a member has called has no limit. So a stranger cannot lock out the members behind the same
+//!    router or proxy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A guess: many times what a newcomer opens before its first call is answered.
+const MOST: u32 = 20;
+const SPAN: Duration = Duration::from_secs(5);
+/// Most addresses in each table. A full table begins anew.
+const MAX_ADDRESSES: usize = 16_384;
+
+/// Counts the handshakes of each address.
+#[derive(Debug, Default)]
+pub(super) struct Handshakes(Mutex<Callers>);
+
+#[derive(Debug, Default)]
+struct Callers {
+    members: BTreeSet<IpAddr>,
+    /// Handshakes of other addresses, counted from `since`.
+    strangers: BTreeMap<IpAddr, u32>,
+    since: Option<Instant>,
+}
+
+impl Handshakes {
+    /// Counts a handshake, and returns whether to go on with it.
+    pub(super) fn admit(&self, from: IpAddr) -> bool {
+        let mut callers = self.callers();
+        if callers.members.contains(&from) {
+            return true;
+        }
+        if callers.since.is_none_or(|since| since.elapsed() >= SPAN) || callers.strangers.len() >= MAX_ADDRESSES {
+            (callers.strangers, callers.since) = (BTreeMap::new(), Some(Instant::now()));
+        }
+        let count = callers.strangers.entry(from).or_default();
+        *count = count.saturating_add(1);
+        *count <= MOST
+    }
+
+    /// A member has called from that address.
+    pub(super) fn on_member(&self, from: IpAddr) {
+        let members = &mut self.callers().members;
+        if members.len() >= MAX_ADDRESSES {
+            members.clear();
+        }
+        members.insert(from);
+    }
+
+    fn callers(&self) -> MutexGuard<'_, Callers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_address_has_its_own_limit_until_a_member_calls_from_it() {
+        let (handshakes, [one, other]) = (Handshakes::default(), [1, 2].map(|last| IpAddr::from([127, 0, 0, last])));
+        let admitted = |from| (0..100).filter(|_| handshakes.admit(from)).count();
+        assert_eq!([admitted(one), admitted(other), admitted(one)], [20, 20, 0]);
+        handshakes.on_member(other);
+        assert_eq!([admitted(one), admitted(other)], [0, 100]);
+        tokio::time::advance(SPAN).await;
+        assert_eq!(admitted(one), 20);
+    }
+}
