@@ -1,5 +1,6 @@
 //! `invite`, `expel`, `key`: what the key of an owner does in a closed network.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use awc::http::Method;
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use super::client::{Client, collect};
 use super::fault::{CommandFault, Tally};
-use super::screen::{Screen, text_of};
+use super::screen::{Screen, entries, text_of};
 use super::{Connection, Outcome};
 use crate::config::Span;
 
@@ -105,10 +106,17 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
                      keeps its copies of blobs, and perhaps the --write-token or its owner's key."
                 ),
             ),
-            Expelled::Guest(name) => (
-                format!("/owners/{name}/expel"),
-                format!("All nodes of {name} are expelled. They keep their copies. The blobs of {name} stay until you delete them."),
-            ),
+            Expelled::Guest(name) => {
+                let members: Value = client.json("/members").await?;
+                let its = entries(&members, "members").filter(|member| member["owner"] == **name);
+                let patterns: BTreeSet<String> = its.map(|member| format!(" -e {}", text_of(member, "owner_number"))).collect();
+                let done = format!(
+                    "All nodes of {name} are expelled. They keep their copies. The blobs of {name} stay until you delete them; \
+                     `gossip-cdn ls --all | grep{}` lists them.",
+                    String::from_iter(patterns)
+                );
+                (format!("/owners/{name}/expel"), done)
+            }
         };
         client.success(client.write(Method::POST, &path).send()).await?;
         screen.note(&done);
@@ -121,7 +129,7 @@ pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
     screen.line(&text_of(&post(&connection.client(), "/key/backup").await?, "key"))?;
     screen.note(
         "Keep this line secret, away from this machine. It never ends. A node that starts with `--join FILE` and this line in the file \
-         can invite and expel as you do.",
+         can invite and expel as you do. The line names the present members, so make it anew when they change.",
     );
     Ok(Tally::default())
 }

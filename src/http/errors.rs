@@ -239,7 +239,7 @@ impl Fault {
                 ),
             ),
             Self::Itself => {
-                Problem::new(StatusCode::CONFLICT, "itself", "A node cannot forget itself; stop it, and let another node forget it.")
+                Problem::new(StatusCode::CONFLICT, "itself", "A node cannot forget or expel itself; stop it, and let another node do that.")
             }
             Self::NoOwnerKey => Problem::new(
                 StatusCode::CONFLICT,
@@ -445,7 +445,7 @@ impl From<WriteFault> for Fault {
                 bad("history-too-long", "Too many nodes have written this blob for one vector clock; write under another id.")
             }
             WriteFault::OtherOwner => {
-                Self::OtherOwner("This GUID names another owner, and only that owner's nodes can write it: upload under a new one.")
+                Self::OtherOwner("This GUID names another owner, and only that owner's nodes can replace or delete it.")
             }
             WriteFault::KeyTaken => Self::KeyTaken,
             WriteFault::Store(fault) => Self::Store(fault),

@@ -35,6 +35,9 @@ struct MemberShown {
     /// In a closed network, the name of its owner.
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
+    /// In a closed network, the eight digits with which the GUIDs of its owner end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner_number: Option<String>,
     /// Present if more members came with its invitation than that was for.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -121,6 +124,7 @@ fn shown(view: &MemberView, now: WallTime) -> MemberShown {
         id: member.id.to_string(),
         address: member.address.clone(),
         owner: member.owner_name().map(str::to_owned),
+        owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
         overbooked: false,
         state: member.shown_state(),
         incarnation: member.incarnation,

@@ -143,9 +143,16 @@ impl Papers {
     pub fn renewed(&self, key: &SecretKey, entry: Option<&Entry>) -> Self {
         let is_same = self.successors.last().map_or(self.first, |successor| successor.key) == key.public();
         let (first, successors) = if is_same { (self.first, self.successors.clone()) } else { (key.public(), Vec::new()) };
+        // A node that came second with a guest's invitation has made a key that the network does not know.
+        let is_other_key = |invitation: &Invitation| match &*invitation.invited {
+            Invited::Node(charter, _) | Invited::KeyHolder(charter) => *charter != self.admission.charter,
+            Invited::Guest(..) => false,
+        };
         let papers = match (self.owner_key(), entry) {
+            (owner, Some(Entry::Invited(invitation))) if self.fit(invitation) && (owner.is_none() || is_other_key(invitation)) => {
+                invitation.papers(first, key)
+            }
             (Some(owner), _) => owner.papers(first, self.entrances.clone()),
-            (None, Some(Entry::Invited(invitation))) if self.fit(invitation) => invitation.papers(first, key),
             (None, _) => self.clone(),
         };
         Self { first, successors, ..papers }

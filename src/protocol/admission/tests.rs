@@ -174,3 +174,11 @@ fn an_invitation_that_was_used_too_often_is_noticed() {
         assert_eq!(overbooked([member(11, &invitation), member(12, &invitation)].iter()).len(), found);
     }
 }
+
+#[test]
+fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_guest() {
+    let entry = Entry::Invited(key_of_ada().invite([4; 32], WallTime(5), 1, entrances()));
+    let [first, second] = [20, 21].map(|n| joined(n, &for_ada()));
+    assert_eq!(second.papers.renewed(&second.key, Some(&entry)), entry.papers(&second.key));
+    assert_eq!(first.papers.renewed(&first.key, Some(&entry)), first.papers, "it keeps its owner's key");
+}
