@@ -67,7 +67,7 @@ impl<S: Store> Node<S> {
         self.credentials.is_none() || blob.owner() == Some(self.membership.me().owner())
     }
 
-    /// A payload as some record names it, with each owner as likely as any other. A guest can name another owner's
+    /// A payload as a trusted owner names it, or else as a random owner does. A guest can name another owner's
     /// payload with a false size, under which no node has it.
     pub(super) fn as_any_owner_names(&mut self, hash: ContentHash) -> Result<Option<Missing>, StoreFault> {
         let mut claimants = self.records.store().claimants(hash, KeyHash(0), MAX_CLAIMANTS)?;
@@ -76,7 +76,9 @@ impl<S: Store> Node<S> {
         }
         claimants.shuffle(&mut self.rng);
         let of_owners: BTreeMap<_, _> = claimants.into_iter().map(|key| (key.blob.owner(), key)).collect();
-        let Some(key) = of_owners.into_values().choose(&mut self.rng) else { return Ok(None) };
+        let trusted = [OwnerId::FOUNDER, self.membership.me().owner()].into_iter().find_map(|owner| of_owners.get(&Some(owner)).copied());
+        let any = of_owners.into_values().choose(&mut self.rng);
+        let Some(key) = trusted.or(any) else { return Ok(None) };
         let record = self.records.record(key)?;
         let named = record.versions().iter().filter_map(|version| version.content.payload()).filter(|payload| payload.hash == hash);
         Ok(named.choose(&mut self.rng).map(|payload| Missing { hash, size: payload.size, key }))
