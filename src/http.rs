@@ -68,6 +68,7 @@ use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
 use crate::blobs::{Blobs, Limits};
+use crate::buckets::Buckets;
 use crate::driver::Handle;
 use crate::gossip::{self, Strangers};
 use crate::peers::reports::Reports;
@@ -120,6 +121,8 @@ pub struct Context {
     pub strangers: Arc<Strangers>,
     /// The blob operations.
     pub blobs: Blobs,
+    /// The buckets of this node's owner.
+    pub buckets: Buckets,
     /// Counts uploads and messages that were given up because they came too slowly.
     pub bodies_stalled: Counter,
     /// The open event streams.
@@ -139,8 +142,10 @@ pub struct Context {
 impl Context {
     /// The context of a node that starts now.
     pub fn new(store: Store, driver: Handle, settings: Settings, tasks: Tasks, wall: fn() -> WallTime) -> Self {
+        let blobs = Blobs::new(store.clone(), driver.clone(), tasks, settings.limits);
         Self {
-            blobs: Blobs::new(store.clone(), driver.clone(), tasks, settings.limits),
+            buckets: Buckets::new(store.clone(), blobs.clone()),
+            blobs,
             store,
             driver,
             settings: Arc::new(settings),

@@ -12,6 +12,7 @@
 //! | [`peers`] | calls to other nodes, transfers of payloads, heartbeats on the local network |
 //! | `gossip_cdn_store` (`src/store`) | the database, the payload files, the one writer; the scrub, which checks all payloads periodically |
 //! | [`blobs`] | the blob operations that every API shares: put, delete, restore, open |
+//! | [`buckets`] | the bucket operations that every API shares |
 //! | [`http`] | the API for browsers and clients |
 //! | [`gossip`] | the API for other nodes |
 //! | [`acme`] | gets and renews the certificate for clients |
@@ -46,6 +47,7 @@
 pub mod acme;
 pub mod app;
 pub mod blobs;
+pub mod buckets;
 pub mod cli;
 pub mod config;
 pub mod driver;

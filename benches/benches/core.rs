@@ -21,6 +21,7 @@ fn version(node: u8, stamp: u64, seen: &VectorClock) -> Version {
         size: 1024,
         media_type: "image/jpeg".to_owned(),
         file_name: Some("photo of a summer.jpg".to_owned()),
+        object: None,
     };
     Version { stamp: Stamp(stamp), origin, content: Content::Payload(payload), clock, more: Default::default() }
 }

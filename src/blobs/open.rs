@@ -211,7 +211,7 @@ mod tests {
 
     /// The payload of a record with that hash and size, which may be false.
     fn payload(hash: ContentHash, size: u64) -> Payload {
-        Payload { hash, sha256: Sha256Digest([0; 32]), size, media_type: "text/plain".into(), file_name: None }
+        Payload { hash, sha256: Sha256Digest([0; 32]), size, media_type: "text/plain".into(), file_name: None, object: None }
     }
 
     /// Stores bytes, and a record that names them.

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::io::{Change, Expect, Write, WriteFault, Written};
+use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_store::Stored;
 use tokio::sync::OwnedSemaphorePermit;
@@ -34,6 +35,15 @@ pub struct Arrived {
     pub media_type: String,
     /// File name, if it has one.
     pub file_name: Option<String>,
+    /// Its bucket and key, if it has them.
+    pub object: Option<Box<Object>>,
+}
+
+impl Arrived {
+    /// The payload of an object. Its key is its name.
+    pub fn of_object(stored: Stored, media_type: String, object: Object) -> Self {
+        Self { stored, media_type, file_name: None, object: Some(Box::new(object)) }
+    }
 }
 
 impl Blobs {
@@ -89,8 +99,8 @@ impl Blobs {
     }
 
     async fn put(&self, blob: Option<BlobId>, arrived: Arrived, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
-        let Arrived { stored: Stored { hash, sha256, size, life, pin }, media_type, file_name } = arrived;
-        let payload = Payload { hash, sha256, size, media_type, file_name };
+        let Arrived { stored: Stored { hash, sha256, size, life, pin }, media_type, file_name, object } = arrived;
+        let payload = Payload { hash, sha256, size, media_type, file_name, object };
         let write = Write { blob, change: Change::Put(payload), expect: Expect::Any, copies: copies.wanted, timeout: copies.timeout };
         let written = self.write(write, condition, Some(life)).await;
         // From here on, only a record can keep the payload.

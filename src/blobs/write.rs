@@ -24,6 +24,11 @@ pub struct Copies {
     pub timeout: Duration,
 }
 
+impl Copies {
+    /// The write waits for this node's disk only.
+    pub const HERE: Self = Self { wanted: 1, timeout: Duration::ZERO };
+}
+
 /// What a blob's winner must be for a write to go ahead. The default accepts anything.
 #[derive(Clone, Default)]
 pub struct Condition {

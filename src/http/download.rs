@@ -21,6 +21,7 @@ use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 use gossip_cdn_shell::page::Text;
 use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_store::PayloadReader;
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -199,10 +200,7 @@ async fn serve(
     // This ends the snapshot of the store, because the following steps may take long.
     let here = moment.payload(payload.hash)?;
     let from = parts.first().map_or(0, |part| part.start);
-    let opened = match context.blobs.open(blob, payload, here, from).await {
-        Err(blobs::BlobFault::NoRoom) => pass_on(request, context, subject, from).await?,
-        opened => opened?,
-    };
+    let opened = open(request, context, (blob, version.id()), payload, here, from).await?;
 
     let mut answer = HttpResponse::build(if parts.is_empty() { StatusCode::OK } else { StatusCode::PARTIAL_CONTENT });
     heads::describe(&mut answer, subject, cache_status(&opened));
@@ -236,13 +234,23 @@ pub(super) fn is_set(value: &str) -> bool {
     !matches!(value, "0" | "false" | "no")
 }
 
-/// Opens a payload that this node has no room for, at the nodes that hold it.
-async fn pass_on(request: &HttpRequest, context: &Context, subject: Subject<'_>, from: u64) -> Result<Opened, Fault> {
-    let found = context.driver.holders(subject.blob).await?.filter(|found| found.version == subject.version);
+/// Opens the payload of a version, of which the store has `here`. Reads it at its holders if this node has no room.
+pub(crate) async fn open(
+    request: &HttpRequest,
+    context: &Context,
+    (blob, version): (BlobId, VersionId),
+    payload: &Payload,
+    here: Option<PayloadReader>,
+    from: u64,
+) -> Result<Opened, Fault> {
+    match context.blobs.open(blob, payload, here, from).await {
+        Err(blobs::BlobFault::NoRoom) => {}
+        opened => return Ok(opened?),
+    }
+    let found = context.driver.holders(blob).await?.filter(|found| found.version == version);
     let (Some(found), Some(caller)) = (found, request.app_data::<Data<Peers>>()) else { return Err(Fault::NoRoom) };
     let head = peers::head(&context.store, &context.settings.cluster);
-    let relay =
-        Relay { peers: caller.get_ref().clone(), head, holders: found.holders, hash: subject.payload.hash, size: subject.payload.size };
+    let relay = Relay { peers: caller.get_ref().clone(), head, holders: found.holders, hash: payload.hash, size: payload.size };
     Ok(context.blobs.pass_on(relay, from).await?)
 }
 

@@ -437,6 +437,7 @@ impl From<WriteFault> for Fault {
             WriteFault::Deleted(version) => Self::Deleted(version),
             WriteFault::NoSuchVersion => Self::NoSuchVersion,
             WriteFault::NotHere(_) => Self::NoHolder,
+            WriteFault::Object(fault) => Self::Bad("bad-object", format!("Nothing was written: {fault}.")),
             WriteFault::Busy => Self::Busy,
             WriteFault::StampsExhausted => {
                 bad("stamps-exhausted", "A version of this blob has the highest possible stamp; write under another id.")

@@ -229,7 +229,7 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
     allowance.charge(context).await?;
     let written = context
         .blobs
-        .publish(target.blob, vec![Arrived { stored, media_type: detector.media_type(), file_name }], condition, copies)
+        .publish(target.blob, vec![Arrived { stored, media_type: detector.media_type(), file_name, object: None }], condition, copies)
         .await?;
     Ok(answer(request, context, &written, query))
 }
@@ -282,7 +282,7 @@ async fn files(context: &Context, mut form: Multipart, allowance: &mut Allowance
         if !expected.is_met_by(stored.sha256) {
             return Err(Fault::Digest);
         }
-        arrived.push(Arrived { stored, media_type: detector.media_type(), file_name });
+        arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None });
     }
     Ok(arrived)
 }
@@ -444,7 +444,8 @@ mod tests {
     #[test]
     fn a_replacement_keeps_what_it_does_not_say() {
         let (hash, sha256) = (gossip_cdn_protocol::ContentHash([0; 32]), gossip_cdn_protocol::Sha256Digest([0; 32]));
-        let before = PayloadRecord { hash, sha256, size: 1, media_type: "video/webm".into(), file_name: Some("a.webm".into()) };
+        let before =
+            PayloadRecord { hash, sha256, size: 1, media_type: "video/webm".into(), file_name: Some("a.webm".into()), object: None };
         let of = |name: Option<&str>, declared| {
             let (name, detector) = named(name.map(Into::into), declared, Some(&before)).ok().unwrap();
             (name.unwrap(), detector.media_type())

@@ -423,6 +423,8 @@ pub enum WriteFault {
     /// The bytes of the version to restore are not here yet. If the node wrote the version again now, perhaps no node
     /// would keep them.
     NotHere(ContentHash),
+    /// The bucket, key or headers break a rule, or do not belong to the GUID.
+    Object(crate::object::BadObject),
     /// The GUID names another owner.
     OtherOwner,
     /// Too many writes wait for the disk.

@@ -5,6 +5,7 @@
 //! from the cluster's name, so the sets of different clusters are unrelated.
 
 use crate::ids::BlobId;
+use crate::object::Object;
 use crate::record::Record;
 use crate::sketch::SketchHasher;
 use crate::version::Version;
@@ -125,7 +126,8 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
         number(hasher, stamp.0);
     }
     let payload = version.content.payload();
-    number(hasher, u64::from(payload.is_some()) | u64::from(!version.more.is_empty()) << 1);
+    let object = payload.and_then(|payload| payload.object.as_deref());
+    number(hasher, u64::from(payload.is_some()) | u64::from(!version.more.is_empty()) << 1 | u64::from(object.is_some()) << 2);
     if let Some(payload) = payload {
         hasher.update(&payload.hash.0);
         number(hasher, payload.size);
@@ -138,7 +140,11 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
     if !version.more.is_empty() {
         number(hasher, version.more.len() as u64);
     }
-    for text in version.more.iter().flat_map(|(name, text)| [name, text]) {
+    if let Some(object) = object {
+        number(hasher, object.headers.len() as u64);
+        number(hasher, object.facts.len() as u64);
+    }
+    for text in version.more.iter().flat_map(|(name, text)| [name, text]).chain(object.into_iter().flat_map(Object::texts)) {
         number(hasher, text.len() as u64);
         hasher.update(text.as_bytes());
     }

@@ -316,7 +316,7 @@ mod tests {
             Heartbeat::read(&serde_json::to_vec(&heartbeat).expect("serialises"), "c", horizon()).expect_err("refused")
         };
         assert!(matches!(refused(|heartbeat| heartbeat.cluster = "d".into()), Unheard::Foreign));
-        assert!(matches!(refused(|heartbeat| heartbeat.version = 2), Unheard::Foreign));
+        assert!(matches!(refused(|heartbeat| heartbeat.version += 1), Unheard::Foreign));
         assert!(matches!(refused(|heartbeat| heartbeat.key = PublicKey([2; 32])), Unheard::BadClaim(BadMember::KeyMismatch)));
         assert!(matches!(refused(|heartbeat| heartbeat.address = "x".into()), Unheard::BadClaim(BadMember::BadAddress)));
         assert!(matches!(refused(|heartbeat| heartbeat.incarnation = u64::MAX), Unheard::BadClaim(BadMember::BadIncarnation(_))));

@@ -33,7 +33,7 @@
 //!
 //! | values | state machines | interfaces |
 //! |---|---|---|
-//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`signing`], [`admission`], [`grant`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
+//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`object`], [`signing`], [`admission`], [`grant`], [`horizon`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
 
 pub mod admission;
 mod allowance;
@@ -49,6 +49,7 @@ pub mod member;
 pub mod membership;
 pub mod memory;
 pub mod node;
+pub mod object;
 pub mod owner;
 pub mod parts;
 pub mod planted;

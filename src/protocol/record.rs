@@ -145,6 +145,7 @@ pub(crate) mod tests {
             size: 1,
             media_type: "text/plain".into(),
             file_name: None,
+            object: None,
         })
     }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::horizon::Horizon;
 use crate::ids::{BadName, ContentHash, NodeId, Sha256Digest, text_serde};
+use crate::object::{BadObject, Object};
 use crate::stamp::Stamp;
 use crate::vector_clock::VectorClock;
 
@@ -89,6 +90,9 @@ pub struct Payload {
     /// File name, at most [`MAX_TEXT`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_name: Option<String>,
+    /// Its bucket and key, if it has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object: Option<Box<Object>>,
 }
 
 /// One write of one blob.
@@ -129,6 +133,9 @@ pub enum Malformed {
     /// A control character in a media type or file name: users cannot type it, and it takes six bytes of JSON.
     #[error("the media type or file name of a version has a control character")]
     ControlCharacter,
+    /// Its bucket, key or headers break a rule.
+    #[error(transparent)]
+    Object(#[from] BadObject),
     /// A record without versions says nothing.
     #[error("a record has no version")]
     NoVersion,

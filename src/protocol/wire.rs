@@ -43,7 +43,7 @@ pub use records::{
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
 
 /// The version of this protocol.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 /// Largest body of a peer's message, in bytes: a page of records and the largest single record fit.
 pub const MAX_BODY: usize = 4 << 20;
 /// Most records in one message.
@@ -211,6 +211,7 @@ fn validate_entries(entries: &[RecordEntry], bound: usize, horizon: Horizon) -> 
     at_most(entries.iter().map(|entry| entry.versions.versions().len()).sum(), MAX_VERSIONS_SAID)?;
     for entry in entries {
         entry.versions.validate(horizon)?;
+        entry.versions.versions().iter().try_for_each(|version| version.content.fits(entry.id)).map_err(Malformed::from)?;
         if record_size(&entry.versions) > MAX_BYTES {
             return Err(Malformed::RecordTooLarge.into());
         }
@@ -230,13 +231,15 @@ impl Rules for Rumors {
 
 /// About how many bytes of JSON a record takes; never too few.
 pub fn record_size(record: &Record) -> usize {
-    // Quotation marks and backslashes are escaped; control characters are refused.
-    let text = |text: &String| text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\')).count();
+    // These five take two bytes each; other control characters are refused.
+    let text = |text: &String| text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r')).count();
     let clock_entry = 60;
     record.versions().iter().fold(64, |total, version| {
         let texts = version.content.payload().map_or(0, |payload| text(&payload.media_type) + payload.file_name.as_ref().map_or(0, text));
         let more: usize = version.more.iter().map(|(name, value)| text(name) + text(value) + 8).sum();
-        total + 340 + texts + more + clock_entry * version.clock.iter().len()
+        let object = version.content.payload().and_then(|payload| payload.object.as_deref());
+        let object = object.map_or(0, |object| 64 + object.texts().map(|part| text(part) + 3).sum::<usize>());
+        total + 340 + texts + object + more + clock_entry * version.clock.iter().len()
     })
 }
 

@@ -180,6 +180,7 @@ pub(super) fn content(bytes: &[u8], name: Option<&str>) -> Content {
         size: bytes.len() as u64,
         media_type: "text/plain".into(),
         file_name: name.map(Into::into),
+        object: None,
     })
 }
 

@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use faults::{Faults, Operation};
 
 /// The format this release writes.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 /// The oldest format this release reads. Its journal has records without the rows that follow from them.
 const OLDEST: u32 = 5;
 

@@ -26,7 +26,7 @@
 //! | `incoming` | large payloads on their way from peers; `arrivals`: which of their bytes are here; `arriving`: their readers |
 //! | `payloads` | reads payloads; `tree`: their hash trees; `pins`: payloads that must not be collected; `hot`: a memory cache of files that are read often; `verified`: payloads that were checked since the start; `damage`: copies that failed the check |
 //! | `history` | messages: what is kept, decided and delivered |
-//! | `list` | pages of blobs |
+//! | `list`, `objects` | pages of blobs, and of the keys in a bucket |
 //! | `scrub` | reads and checks everything at intervals; `inspection`: checks one payload |
 //! | `opening` | the first transaction: identity, incarnation, sweep; `older`: folders of format 5 |
 
@@ -38,6 +38,7 @@ mod history;
 mod incoming;
 mod journal;
 mod list;
+mod objects;
 mod older;
 mod opening;
 mod payloads;
@@ -76,6 +77,7 @@ pub use history::{History, HistorySize, PAGE_BYTES};
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveFault, TrafficCounts};
 pub use list::{ListFault, ListPage, ListQuery, Order, Which};
+pub use objects::{KeyPage, KeyQuery, ListedObject};
 pub use payloads::damage::DamageCounts;
 pub use payloads::hot::read_at_hand;
 pub use payloads::pins::Pin;

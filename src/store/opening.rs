@@ -346,10 +346,10 @@ mod tests {
         assert_eq!(snapshot(dir.path()), before);
 
         let card = dir.path().join("store.json");
-        std::fs::write(&card, r#"{"format": 8, "whatever": []}"#).unwrap();
+        std::fs::write(&card, r#"{"format": 9, "whatever": []}"#).unwrap();
         let before = snapshot(dir.path());
         let newer = refused(dir.path(), options());
-        assert!(matches!(newer, OpenError::NewerFormat { found: 8, ours: 7, .. }), "{newer}");
+        assert!(matches!(newer, OpenError::NewerFormat { found: 9, ours: 8, .. }), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
         std::fs::write(&card, r#"{"format": 1, "cluster": "test"}"#).unwrap();

@@ -113,6 +113,8 @@ tables! {
     21 LAST: &[u8; 33] => u64, "last_v2";
     /// The chained hash at each decided slot.
     22 CHAIN: &[u8; 24] => &[u8; 32], "chain_v1";
+    /// Live objects by owner, bucket and key: see [`super::objects`].
+    23 OBJECTS: &[u8] => &[u8], "objects_v1";
 }
 
 fn put_into<K: Key, V: Value>(

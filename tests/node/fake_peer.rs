@@ -79,7 +79,7 @@ impl FakePeer {
 }
 
 fn envelope(sender: NodeId, body: &Value) -> Value {
-    json!({"v": 1, "c": "gossip-cdn", "n": sender, "i": 1, "b": body})
+    json!({"v": 2, "c": "gossip-cdn", "n": sender, "i": 1, "b": body})
 }
 
 fn record(origin: NodeId, hash: ContentHash, size: usize) -> Value {
@@ -199,13 +199,13 @@ fn junk_in_an_answer_is_counted_and_changes_nothing() {
     eventually("it is exchanged with", || {
         node.get("/network").json()["exchanges"].as_array().is_some_and(|exchanges| !exchanges.is_empty())
     });
-    for junk in ["not json", "{}", r#"{"v":1,"c":"gossip-cdn","n":"x","i":1,"b":{}}"#] {
+    for junk in ["not json", "{}", r#"{"v":2,"c":"gossip-cdn","n":"x","i":1,"b":{}}"#] {
         let before = counted(&node, "malformed");
         fake.behave(Manners { exchange: Some(junk.into()), ..Manners::default() });
         fake.meet(&node);
         eventually("the junk is counted", || counted(&node, "malformed") > before);
     }
-    let elsewhere = json!({"v": 1, "c": "elsewhere", "n": fake.id, "i": 1, "b": {"r": format!("{}.9", "1".repeat(32)), "m": 0}});
+    let elsewhere = json!({"v": 2, "c": "elsewhere", "n": fake.id, "i": 1, "b": {"r": format!("{}.9", "1".repeat(32)), "m": 0}});
     fake.behave(Manners { exchange: Some(elsewhere.to_string()), ..Manners::default() });
     eventually("the foreign answer is counted", || counted(&node, "foreign") > 0);
     assert_eq!(node.root(), root);

@@ -111,8 +111,8 @@ fn hostile_datagrams_change_nothing() {
         vec![0xff; 600],
         vec![b'['; 60_000],
         claim(&id, "http://127.0.0.1:1", 99),
-        claim(&id, "javascript:alert(1)", 1),
-        claim(node.id(), "http://127.0.0.1:1", 1),
+        claim(&id, "javascript:alert(1)", 2),
+        claim(node.id(), "http://127.0.0.1:1", 2),
     ];
     hostile.iter().for_each(|datagram| broadcast(&segment, datagram));
     eventually("all are ignored", || counter(&node, "heartbeats_ignored") >= hostile.len() as u64);

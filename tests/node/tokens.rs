@@ -340,7 +340,7 @@ fn enter(node: &Node, credentials: &Credentials) -> String {
 }
 
 fn call(base: &str, kind: &str, body: &Value) -> Value {
-    let message = json!({"v": 1, "c": "gossip-cdn", "i": 1, "b": body}).to_string();
+    let message = json!({"v": 2, "c": "gossip-cdn", "i": 1, "b": body}).to_string();
     let answer = send("POST", &format!("{base}/gossip/{kind}"), &[("content-type", "application/json")], Some(message.as_bytes()));
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.json()["b"].take()

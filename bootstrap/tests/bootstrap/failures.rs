@@ -27,7 +27,7 @@ fn a_message_of_another_cluster_or_version_is_refused_as_that_whatever_its_body(
         let answer = bootstrap.join(&other);
         assert_eq!(refused(&answer, &bootstrap), (409, "cluster".to_owned()));
         assert!(answer.json()["detail"].as_str().unwrap().contains("--cluster \"gossip-cdn\""));
-        let mut unknown = with("/v", json!(2));
+        let mut unknown = with("/v", json!(99));
         unknown["b"] = body;
         let answer = bootstrap.join(&unknown);
         assert_eq!(refused(&answer, &bootstrap), (426, "version".to_owned()));

@@ -61,6 +61,9 @@ impl<S: Store> Node<S> {
             Ok(content) => content,
             Err(fault) => return Ok(Err(fault)),
         };
+        if let Err(fault) = content.fits(blob) {
+            return Ok(Err(WriteFault::Object(fault)));
+        }
         // An upload brings its bytes, but a restored version must find them here: other nodes may delete them
         // meanwhile, because this version was covered. While this record waits for the disk, the bytes may be here only
         // for another blob, which is about to let go of them.

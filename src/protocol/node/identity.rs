@@ -223,7 +223,14 @@ mod tests {
     fn put() -> crate::io::Change {
         let hash = ContentHash::of(b"a");
         let sha256 = crate::ids::Sha256Digest([0; 32]);
-        crate::io::Change::Put(crate::version::Payload { hash, sha256, size: 1, media_type: "text/plain".into(), file_name: None })
+        crate::io::Change::Put(crate::version::Payload {
+            hash,
+            sha256,
+            size: 1,
+            media_type: "text/plain".into(),
+            file_name: None,
+            object: None,
+        })
     }
 
     #[test]

@@ -143,7 +143,10 @@ impl Played {
 
     /// Node `n` sends that request.
     fn hear(&mut self, n: u8, body: Request) -> Outbox {
-        self.give(Input::Request(PeerCall(self.now), Envelope { version: 1, cluster: "c".into(), sender: id(n), incarnation: 1, body }))
+        self.give(Input::Request(
+            PeerCall(self.now),
+            Envelope { version: gossip_cdn_protocol::wire::VERSION, cluster: "c".into(), sender: id(n), incarnation: 1, body },
+        ))
     }
 
     fn hear_suspicion(&mut self, of: u8, by: u8) {

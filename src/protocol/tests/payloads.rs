@@ -49,6 +49,7 @@ impl Store for Bereft {
             size: 1,
             media_type: "text/plain".into(),
             file_name: None,
+            object: None,
         };
         let (origin, stamp) = (member(2).id, Stamp(1));
         let mut clock = VectorClock::default();

@@ -274,7 +274,13 @@ fn a_change_while_cells_are_on_their_way_does_not_mix_instants() {
             fresh += 1;
             let give = Rumors { records: vec![entry], ..Rumors::default() };
             let from = member(3);
-            let request = Envelope { version: 1, cluster: "test".into(), sender: from.id, incarnation: 1, body: Request::Rumors(give) };
+            let request = Envelope {
+                version: gossip_cdn_protocol::wire::VERSION,
+                cluster: "test".into(),
+                sender: from.id,
+                incarnation: 1,
+                body: Request::Rumors(give),
+            };
             side.take(pair.now, Input::Request(PeerCall(1_000 + fresh), request));
         }
         assert!(kind != Kind::Partitions, "cells of two instants do not decode");
@@ -314,7 +320,13 @@ fn who_finds_no_place_keeps_exchanging_and_comes_back_later() {
     pair.theirs = Side::new(2, &[1, 3, 4, 5, 6], pair.theirs.store.clone());
     for n in 3..7 {
         let digest = Request::Exchange(Digest { root: Root::default(), members: 0, history: None, occupied: false });
-        let from = Envelope { version: 1, cluster: "test".into(), sender: member(n).id, incarnation: 1, body: digest };
+        let from = Envelope {
+            version: gossip_cdn_protocol::wire::VERSION,
+            cluster: "test".into(),
+            sender: member(n).id,
+            incarnation: 1,
+            body: digest,
+        };
         let answer = pair.ask(from).expect("an exchange is never refused");
         let Answer::Exchange(compared) = answer.body else { panic!("{answer:?}") };
         assert!(compared.sketch.is_some());

@@ -6,7 +6,8 @@
 //!          if there are additional fields, their number, then the name and text of each
 //! clock    number of entries, then node (16) and stamp (8) of each;
 //!          the origin's own entry is left out if it equals the stamp, as in every version that a node writes
-//! payload  BLAKE3 (32), SHA-256 (32), size, media type, file name if there is one
+//! payload  BLAKE3 (32), SHA-256 (32), size, media type, file name if there is one, object if there is one
+//! object   bucket, key, then headers and facts, both like additional fields
 //! ```
 //!
 //! Integers of fixed size are big-endian. Numbers, and lengths before texts, are LEB128: seven bits a byte, lowest
@@ -17,6 +18,9 @@
 //!
 //! A tombstone that covers only writes of its own origin takes 34 bytes. Its JSON takes 161.
 
+use std::collections::BTreeMap;
+
+use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::{Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version};
 use redb::Error;
 use uuid::Uuid;
@@ -29,6 +33,8 @@ const FILE_NAME: u8 = 2;
 const ODD_CLOCK: u8 = 4;
 /// The version has additional fields.
 const MORE: u8 = 8;
+/// The payload has a bucket and a key.
+const OBJECT: u8 = 16;
 
 /// The row of a record.
 pub(crate) fn row(state: u64, record: &Record) -> Vec<u8> {
@@ -57,7 +63,8 @@ pub(crate) fn state_of(row: &[u8]) -> Result<u64, Error> {
 fn write_version(bytes: &mut Vec<u8>, version: &Version) {
     let payload = version.content.payload();
     let usual = version.clock.iter().any(|entry| entry == (version.origin, version.stamp));
-    let mut flags = 0;
+    let object = payload.and_then(|payload| payload.object.as_deref());
+    let mut flags = if object.is_some() { OBJECT } else { 0 };
     flags |= if payload.is_some() { PAYLOAD } else { 0 };
     flags |= if payload.is_some_and(|payload| payload.file_name.is_some()) { FILE_NAME } else { 0 };
     flags |= if usual { 0 } else { ODD_CLOCK };
@@ -77,10 +84,20 @@ fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         write_text(bytes, &payload.media_type);
         payload.file_name.iter().for_each(|name| write_text(bytes, name));
     }
-    if !version.more.is_empty() {
-        write_number(bytes, version.more.len() as u64);
-        version.more.iter().flat_map(|(name, text)| [name, text]).for_each(|text| write_text(bytes, text));
+    if let Some(object) = object {
+        write_text(bytes, &object.bucket);
+        write_text(bytes, &object.key);
+        write_map(bytes, &object.headers);
+        write_map(bytes, &object.facts);
     }
+    if !version.more.is_empty() {
+        write_map(bytes, &version.more);
+    }
+}
+
+fn write_map(bytes: &mut Vec<u8>, map: &BTreeMap<String, String>) {
+    write_number(bytes, map.len() as u64);
+    map.iter().flat_map(|(name, text)| [name, text]).for_each(|text| write_text(bytes, text));
 }
 
 pub(crate) fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
@@ -153,8 +170,7 @@ impl<'row> Rest<'row> {
             clock.include(node, stamp);
         }
         let content = if flags & PAYLOAD == 0 { Content::Tombstone } else { Content::Payload(self.payload(flags)?) };
-        let named = if flags & MORE == 0 { 0 } else { self.number()? };
-        let more = (0..named).map(|_| Ok((self.text()?, self.text()?))).collect::<Result<_, Error>>()?;
+        let more = if flags & MORE == 0 { BTreeMap::new() } else { self.map()? };
         Ok(Version { stamp, origin, content, clock, more })
     }
 
@@ -165,7 +181,16 @@ impl<'row> Rest<'row> {
             size: self.number()?,
             media_type: self.text()?,
             file_name: if flags & FILE_NAME == 0 { None } else { Some(self.text()?) },
+            object: if flags & OBJECT == 0 { None } else { Some(Box::new(self.object()?)) },
         })
+    }
+
+    fn object(&mut self) -> Result<Object, Error> {
+        Ok(Object { bucket: self.text()?, key: self.text()?, headers: self.map()?, facts: self.map()? })
+    }
+
+    fn map(&mut self) -> Result<BTreeMap<String, String>, Error> {
+        (0..self.number()?).map(|_| Ok((self.text()?, self.text()?))).collect()
     }
 }
 
@@ -189,9 +214,14 @@ mod tests {
         let payload = (any::<[u8; 32]>(), any::<[u8; 32]>(), any::<u64>(), ".{0,40}", prop::option::of(".{0,200}"));
         prop_oneof![
             Just(Content::Tombstone),
-            payload.prop_map(|(hash, sha256, size, media_type, file_name)| {
-                Content::Payload(Payload { hash: ContentHash(hash), sha256: Sha256Digest(sha256), size, media_type, file_name })
-            }),
+            (payload, any::<Option<(String, String, (String, String), (String, String))>>()).prop_map(
+                |((hash, sha256, size, media_type, file_name), object)| {
+                    let object = object.map(|(bucket, key, header, fact)| {
+                        Box::new(Object { bucket, key, headers: BTreeMap::from([header]), facts: BTreeMap::from([fact]) })
+                    });
+                    Content::Payload(Payload { hash: ContentHash(hash), sha256: Sha256Digest(sha256), size, media_type, file_name, object })
+                }
+            ),
         ]
     }
 

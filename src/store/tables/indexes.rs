@@ -1,7 +1,7 @@
 //! The indexes behind the lists of blobs, and how a change of a record changes them.
 //!
 //! 1. Every live blob is in all three indexes of live blobs, every deleted blob in that of tombstones, under its
-//!    winner.
+//!    winner. A live object is in the index of objects instead, so a bucket does not flood the lists of blobs.
 //! 2. Every blob with several live versions is in the index of conflicts, under its winner, whether the winner is a
 //!    tombstone or not.
 //! 3. The index of names has each name [folded](folded), and after all names, behind [`WORDS`], what begins with each
@@ -15,9 +15,9 @@ use icu_normalizer::properties::CanonicalCombiningClassMapBorrowed;
 use redb::Key;
 use uuid::Uuid;
 
-use crate::Usage;
 use crate::tables::{self, StoreTable};
 use crate::view::Changes;
+use crate::{Usage, objects};
 
 /// Precedes a further word in the index of names.
 pub(crate) const WORDS: char = char::MAX;
@@ -81,12 +81,21 @@ pub(crate) fn update(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new
             tally(&mut usage.tombstones);
             continue;
         };
+        tally(&mut usage.live_blobs);
+        if let Some((object, owner)) = payload.object.as_deref().zip(blob.owner()) {
+            let key = objects::index_key(owner, &object.bucket, &object.key);
+            if is_there {
+                rows.insert(tables::OBJECTS, &key, &objects::index_value(winner.stamp, payload, object));
+            } else {
+                rows.remove(tables::OBJECTS, &key);
+            }
+            continue;
+        }
         set(rows, tables::NEWEST, &stamp, is_there);
         set(rows, tables::IDS, blob.0.as_bytes(), is_there);
         for name in indexed_names(payload.file_name.as_deref().unwrap_or_default()) {
             set(rows, tables::NAMES, &name_key(&name, blob), is_there);
         }
-        tally(&mut usage.live_blobs);
     }
 }
 

@@ -47,6 +47,7 @@ fn record(number: u32) -> RecordEntry {
         size: 0,
         media_type: "text/plain".to_owned(),
         file_name: Some(format!("photo {number:06}.txt")),
+        object: None,
     });
     let mut versions = Record::default();
     versions.insert(Version { stamp, origin, content, clock: [(origin, stamp)].into_iter().collect(), more: Default::default() });

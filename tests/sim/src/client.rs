@@ -28,6 +28,7 @@ impl Wish {
             size,
             media_type: "application/octet-stream".into(),
             file_name: seed.is_multiple_of(3).then(|| format!("{seed}.bin")),
+            object: None,
         };
         Self::of(blob, Change::Put(payload), Some(bytes))
     }

@@ -1,0 +1,124 @@
+//! The index of objects, and pages of it.
+//!
+//! ```text
+//! key    owner (4), bucket, a zero, key
+//! value  stamp (8), BLAKE3 (32), size, entity tag or an empty text
+//! ```
+//!
+//! 1. Keys are in the order of their bytes, as in S3. Some clients delete files if a list has another order.
+//! 2. A page reads no record. It costs one seek, and one more for each folder, however much lies in that folder.
+
+use gossip_cdn_protocol::object::{Object, TAG};
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::{ContentHash, Payload, Stamp, StoreFault};
+use redb::Error;
+
+use super::tables::encoding::{Rest, write_number, write_text};
+use super::view::View;
+use super::{Store, reading, tables};
+
+/// No UTF-8 text has this byte, so a prefix with it comes after everything that begins with the prefix.
+const BEYOND: u8 = 0xff;
+
+/// Which keys of a bucket to list.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct KeyQuery<'a> {
+    /// Only keys that begin with this.
+    pub prefix: &'a str,
+    /// Keys that have this text after the prefix are listed as one folder, up to the text's end. It may be empty.
+    pub delimiter: &'a str,
+    /// Only keys and folders after this one.
+    pub after: &'a str,
+    /// Most keys and folders together.
+    pub limit: usize,
+}
+
+/// A page of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyPage {
+    /// The objects, in the order of their keys.
+    pub objects: Vec<ListedObject>,
+    /// The folders, in order, each with the prefix and the delimiter.
+    pub folders: Vec<String>,
+    /// The `after` of the next page; `None` at the end.
+    pub next: Option<String>,
+}
+
+/// What a list tells of an object's winner.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListedObject {
+    /// Its whole key.
+    pub key: String,
+    /// When it was written.
+    pub stamp: Stamp,
+    /// BLAKE3 of its bytes.
+    pub hash: ContentHash,
+    /// Its length in bytes.
+    pub size: u64,
+    /// Its entity tag for S3 clients, if one of them wrote it.
+    pub tag: Option<String>,
+}
+
+impl KeyQuery<'_> {
+    /// The folder under which a key is listed, if it is.
+    pub fn folder_of<'key>(&self, key: &'key str) -> Option<&'key str> {
+        let at = key.strip_prefix(self.prefix).filter(|_| !self.delimiter.is_empty())?.find(self.delimiter)?;
+        key.get(..self.prefix.len() + at + self.delimiter.len())
+    }
+}
+
+impl Store {
+    /// A page of a bucket, without the object that holds its settings.
+    pub fn objects(&self, owner: OwnerId, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, StoreFault> {
+        reading(|| page(&self.shared.view()?, &index_key(owner, bucket, ""), query))
+    }
+
+    /// The names of an owner's buckets that begin with `prefix` and come after `after`, in order. A bucket is there if
+    /// it has settings or an object.
+    pub fn buckets(&self, owner: OwnerId, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>, StoreFault> {
+        let query = KeyQuery { prefix, delimiter: "\0", after: &format!("{after}\0"), limit };
+        let page = reading(|| page(&self.shared.view()?, &owner.0.to_be_bytes(), query))?;
+        Ok(page.folders.iter().map(|folder| folder.trim_end_matches('\0').to_owned()).collect())
+    }
+}
+
+pub(super) fn index_key(owner: OwnerId, bucket: &str, key: &str) -> Vec<u8> {
+    [&owner.0.to_be_bytes(), bucket.as_bytes(), &[0], key.as_bytes()].concat()
+}
+
+pub(super) fn index_value(stamp: Stamp, payload: &Payload, object: &Object) -> Vec<u8> {
+    let mut bytes = [&stamp.0.to_be_bytes()[..], &payload.hash.0].concat();
+    write_number(&mut bytes, payload.size);
+    write_text(&mut bytes, object.facts.get(TAG).map_or("", String::as_str));
+    bytes
+}
+
+fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
+    let mut rest = Rest(value);
+    let (stamp, hash, size) = (Stamp(u64::from_be_bytes(rest.array()?)), ContentHash(rest.array()?), rest.number()?);
+    Ok(ListedObject { key: key.to_owned(), stamp, hash, size, tag: Some(rest.text()?).filter(|tag| !tag.is_empty()) })
+}
+
+/// Lists the rows that begin with `head`.
+fn page(view: &View, head: &[u8], query: KeyQuery<'_>) -> Result<KeyPage, Error> {
+    let at = |key: &str, tail: &[u8]| [head, key.as_bytes(), tail].concat();
+    let end = at(query.prefix, &[BEYOND]);
+    let seek = |start: Vec<u8>| view.range(tables::OBJECTS, start.as_slice().min(&end)..end.as_slice());
+    let after = query.folder_of(query.after).map_or_else(|| at(query.after, &[0]), |folder| at(folder, &[BEYOND]));
+    let (mut rows, mut page) = (seek(after.max(at(query.prefix, &[])))?, KeyPage::default());
+    while let Some((key, value)) = rows.next().transpose()? {
+        if page.objects.len() + page.folders.len() == query.limit {
+            page.next = page.objects.last().map(|object| &object.key).max(page.folders.last()).cloned();
+            break;
+        }
+        let key = str::from_utf8(&key.value()[head.len()..]).map_err(|_| Error::Corrupted("the key of an object is not UTF-8".into()))?;
+        match query.folder_of(key) {
+            Some(folder) => {
+                rows = seek(at(folder, &[BEYOND]))?;
+                page.folders.push(folder.to_owned());
+            }
+            None => page.objects.push(listed(key, value.value())?),
+        }
+    }
+    Ok(page)
+}
