@@ -435,6 +435,7 @@ fn serve(
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(http::admit))
             .wrap(from_fn(guard::keep_out))
+            .wrap(from_fn(http::serve_sites))
             .wrap(from_fn(request::observe))
     };
     let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls) };

@@ -10,11 +10,13 @@
 //! | `cli/client.rs` | HTTP to a node, plain or by TLS |
 //! | `cli/put.rs`, `cli/get.rs` | uploads and downloads |
 //! | `cli/list.rs`, `cli/network.rs`, `cli/doctor.rs` | lists of blobs; members; what is wrong |
+//! | `cli/bucket.rs` | buckets |
 //! | `cli/owners.rs` | inviting and expelling |
 //! | `cli/tokens.rs` | tokens and shared links |
 //! | `cli/screen.rs`, `cli/fault.rs` | output; exit codes |
 
 mod address;
+mod bucket;
 mod client;
 mod doctor;
 mod fault;
@@ -80,7 +82,8 @@ pub enum ClientCommand {
     /// Upload files, folders or standard input; prints one link per line
     #[command(
         alias = "upload",
-        after_help = "Example: gossip-cdn put photo.jpg holidays/\n         tar c src | gossip-cdn put - --name src.tar --copies 2"
+        after_help = "Example: gossip-cdn put photo.jpg holidays/\n         gossip-cdn put holidays/ --to photos/2026\n         \
+                     tar c src | gossip-cdn put - --name src.tar --copies 2"
     )]
     Put(put::PutArgs),
     /// Download blobs, verified; a partial download is resumed
@@ -90,12 +93,15 @@ pub enum ClientCommand {
                             gossip-cdn get 67e55044-10b1-426f-9247-bb680e5fe0c8 -o big.iso --from http://127.0.0.1:7701,http://127.0.0.1:7702"
     )]
     Get(get::GetArgs),
-    /// List blobs
+    /// List blobs, except those in buckets
     #[command(alias = "list", after_help = "Example: gossip-cdn ls --name photo --all")]
     Ls(list::LsArgs),
     /// Delete blobs, on every node
     #[command(alias = "delete", after_help = "Example: gossip-cdn rm 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Rm(list::RmArgs),
+    /// List, make and remove buckets, and make them public
+    #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
+    Bucket(bucket::BucketArgs),
     /// List the live versions of a blob and say why the winner won
     #[command(after_help = "Example: gossip-cdn versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Versions(list::BlobArgs),
@@ -218,6 +224,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Get(arguments) => get::run(&screen, arguments).await,
         ClientCommand::Ls(arguments) => list::ls(&screen, arguments).await,
         ClientCommand::Rm(arguments) => list::rm(&screen, arguments).await,
+        ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
         ClientCommand::Versions(arguments) => list::versions(&screen, arguments).await,
         ClientCommand::Holders(arguments) => list::holders(&screen, arguments).await,
         ClientCommand::Say(arguments) => messages::say(&screen, arguments).await,

@@ -6,10 +6,12 @@
 //! 3. A key of the file has the name of its flag, with `_` for `-`; a flag that may be given several times is a list
 //!    there.
 
+mod hosts;
 mod lan;
 mod size;
 mod span;
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -130,9 +132,9 @@ pub struct NodeArgs {
     /// on all nodes [default: 7]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_VOTERS")]
     voters: Option<usize>,
-    /// Host name that requests may use, besides IP addresses, localhost and the advertised name. May be given several
-    /// times
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
+    /// Host name that requests may use, besides IP addresses, localhost and the advertised name. With =BUCKET, the name
+    /// shows that bucket as a web site, and nothing else. May be given several times
+    #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
     host: Vec<String>,
     /// Origin of other web pages that may write here, such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',')]
@@ -256,6 +258,8 @@ pub struct NodeConfig {
     pub voters: usize,
     /// Host names that requests may use, besides IP addresses, `localhost` and the advertised name.
     pub hosts: Vec<String>,
+    /// The buckets that have host names of their own, by these names in lower case.
+    pub sites: BTreeMap<String, String>,
     /// Other origins whose pages may write here.
     pub allow_origin: Vec<String>,
     /// The token that clients must send to write; if `None`, anybody may write.
@@ -315,6 +319,7 @@ impl NodeConfig {
         let scrub_rate = flags.scrub_rate.or(file.scrub_rate).unwrap_or(SCRUB_RATE);
         let cache = within("--cache", flags.cache.or(file.cache).unwrap_or(CACHE), CACHE_LEAST, CACHE_MOST)?;
         let workers = flags.workers.or(file.workers);
+        let (hosts, sites) = hosts::read(stronger(flags.host, file.host))?;
         let config = Self {
             listen: flags.listen.or(file.listen).unwrap_or(LISTEN),
             data: flags.data.or(file.data),
@@ -334,7 +339,8 @@ impl NodeConfig {
             lan,
             found: flags.found || file.found || closed,
             voters: within("--voters", flags.voters.or(file.voters).unwrap_or(MAX_VOTERS), 1, MAX_VOTERS)?,
-            hosts: stronger(flags.host, file.host).into_iter().map(host_name).collect::<Result<_, _>>()?,
+            hosts,
+            sites,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             write_token: flags.write_token.or(file.write_token).as_deref().map(read_token).transpose()?,
             audience: audience(flags.private || file.private, flags.open_clients || file.open_clients)?,
@@ -371,6 +377,7 @@ impl NodeConfig {
             return Err(ConfigError("--data is empty: name a folder".into()));
         }
         check_names(&self.cluster, &self.hosts)?;
+        hosts::check(self)?;
         if self.certificate.is_some() && self.acme.is_some() {
             return Err(ConfigError("--tls-name gets a certificate, and --tls-cert names one: leave one of them out".into()));
         }
@@ -424,6 +431,7 @@ impl NodeConfig {
             audience: self.audience,
             plain_tokens: self.plain_tokens,
             patience: self.patience,
+            sites: self.sites.clone(),
         }
     }
 }
@@ -576,14 +584,6 @@ fn check_names(cluster: &str, hosts: &[String]) -> Result<(), ConfigError> {
         Some(host) => Err(ConfigError(format!("--host {host:?} is not the name of a host: write one such as cdn.example.org"))),
         None => Ok(()),
     }
-}
-
-/// A name for `--host`. Requests may use it with any port.
-fn host_name(name: String) -> Result<String, ConfigError> {
-    if name.contains([':', '/']) {
-        return Err(ConfigError(format!("--host {name}: give only the name, such as files.example.org, without a port or a path")));
-    }
-    Ok(name)
 }
 
 /// A base URL without a slash at its end, so that URLs can be compared.
@@ -754,6 +754,9 @@ mod tests {
             ("--advertise http://a/b", "--advertise"),
             ("--public-url files.example.org", "--public-url"),
             ("--host a/b", "--host"),
+            ("--host a=B", "--host"),
+            ("--host a=one --host A=two", "--host"),
+            ("--host a=site --advertise http://a:1", "--host"),
             ("--allow-origin example.org", "--allow-origin"),
             ("--write-token /nowhere/token", "--write-token"),
             ("--config /nowhere/file", "--config"),

@@ -9,6 +9,8 @@
 //! | [`upload`], [`body`], [`patience`] | new and replaced blobs; bodies; how long to wait for clients |
 //! | [`download`], [`heads`] | payloads, whole and in part |
 //! | [`delete`], [`list`], [`versions`], [`holders`] | the other operations on blobs |
+//! | [`keys`], [`objects`], [`buckets`] | paths into buckets; their routes; lists and settings |
+//! | [`site`], [`stage`] | buckets as web sites; what browsers may do with a payload |
 //! | [`messages`], [`message_stream`] | the message history, and its live events |
 //! | [`status`], [`members`], [`network`], [`events`], [`metrics`], [`scrub`], [`page`] | the node |
 //! | [`conditional`], [`range`], [`byteranges`], [`disposition`], [`digests`], [`accept`], [`described`], [`links`], [`media`] | the syntax of HTTP, without the store |
@@ -18,6 +20,7 @@
 mod accept;
 mod auth;
 mod body;
+mod buckets;
 mod byteranges;
 mod conditional;
 mod delete;
@@ -30,6 +33,7 @@ mod events;
 mod heads;
 mod holders;
 mod invitations;
+pub(crate) mod keys;
 mod links;
 mod list;
 mod media;
@@ -38,23 +42,27 @@ mod message_stream;
 mod messages;
 mod metrics;
 mod network;
+mod objects;
 mod page;
 pub mod patience;
 mod range;
 mod scrub;
+mod site;
+mod stage;
 mod status;
 mod tokens;
 mod upload;
 mod versions;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::body::{EitherBody, MessageBody};
 use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResponse};
-use actix_web::http::header::{self, HeaderValue};
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
+use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_shell::events::Streams;
 use gossip_cdn_shell::problem::Problem;
@@ -72,7 +80,9 @@ use crate::buckets::Buckets;
 use crate::driver::Handle;
 use crate::gossip::{self, Strangers};
 use crate::peers::reports::Reports;
+use keys::KeyPath;
 use patience::Patience;
+pub use site::serve_sites;
 
 /// What clients without a token get at a node of a closed network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,6 +116,15 @@ pub struct Settings {
     pub plain_tokens: bool,
     /// How long to wait for clients.
     pub patience: Patience,
+    /// The buckets that have host names of their own, by these names in lower case.
+    pub sites: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// Whether clients have the read right without a token.
+    fn is_read_freely(&self) -> bool {
+        !self.closed || self.audience == Audience::Everybody
+    }
 }
 
 /// What the routes need.
@@ -136,6 +155,7 @@ pub struct Context {
     signatures: Arc<auth::Signatures>,
     /// Counts the tokens that crossed a network unencrypted.
     plain_tokens: Counter,
+    zips: site::Zips,
     started: Instant,
 }
 
@@ -157,13 +177,14 @@ impl Context {
             wall,
             signatures: Arc::default(),
             plain_tokens: Counter::default(),
+            zips: site::Zips::default(),
             started: Instant::now(),
         }
     }
 }
 
 /// For who asks for a path or a method that does not exist.
-const HINT: &str = "Uploads go to PUT /NAME or POST /blobs; /openapi.json describes every path.";
+const HINT: &str = "Uploads go to PUT /NAME, PUT /BUCKET/KEY or POST /blobs; /openapi.json describes every path.";
 
 /// Mounts the public routes and their OpenAPI description. The application adds [`service::Ready`] to its data,
 /// [`gossip_cdn_shell::problem::not_found`] as its default service, and one [`Peers`](crate::peers::Peers) for each of
@@ -175,8 +196,9 @@ pub fn configure(context: Context) -> impl Fn(&mut ServiceConfig) + Clone + Send
         mount(&mut routes);
         let Routes { config, mut api } = routes;
         config.app_data(Data::new(service::Document::new(&api)));
-        // Any path of one segment takes a PUT. Leave that out here, so that a mistyped /status gets 404 instead of 405.
+        // Almost any path takes a PUT. Leave that out here, so that a mistyped /status gets 404 instead of 405.
         api.paths.paths.remove(upload::NAMED);
+        api.paths.paths.remove(objects::KEYED);
         let known = problem::Routes::new(service::routes(&api).chain(gossip::routes()), HINT);
         config.app_data(Data::new(known)).app_data(Data::new(page::ASSETS)).app_data(context.clone());
     }
@@ -227,9 +249,20 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(service::healthz);
     routes.add(service::readyz);
     routes.add(service::openapi);
+    routes.add(buckets::list_buckets);
+    routes.add(buckets::list_keys);
+    routes.add(buckets::make_bucket);
+    routes.add(buckets::change_bucket);
+    routes.add(buckets::remove_bucket);
     // Last, so that a file's name never hides another route.
     routes.add(upload::put_unnamed);
     routes.add(upload::put_named);
+    routes.add(objects::read_object);
+    routes.add(objects::put_object);
+    routes.add(objects::delete_object);
+    routes.add(objects::preflight_object);
+    // This only adds a slash. OpenAPI cannot describe it, because it takes it for `/{file_name}`.
+    routes.config.route("/{bucket}", objects::read_bucket());
 }
 
 fn info() -> Info {
@@ -285,16 +318,26 @@ pub async fn admit<B: MessageBody + 'static>(
     next: Next<B>,
 ) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
     let is_payload = links::is_payload(request.path());
-    let is_private = match auth::admit(request.request()).await {
-        Ok(is_private) => is_private,
+    let reach = match examine(request.request()).await {
+        Ok(reach) => reach,
         Err(fault) => {
             let problem = if is_payload { download::shared(fault) } else { Problem::from(fault) };
             return Ok(request.error_response(problem).map_into_right_body());
         }
     };
+    let is_payload = is_payload || request.extensions().contains::<KeyPath>();
     let mut answer = if is_payload { next.call(request).await? } else { request::head_as_get(request, next).await? };
-    if is_private {
-        answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
-    }
+    reach.confine(answer.headers_mut());
     Ok(answer.map_into_left_body())
+}
+
+/// Checks the rights of a request, and notes for the routes which key it names.
+async fn examine(request: &HttpRequest) -> Result<auth::Reach, errors::Fault> {
+    let Some(context) = request.app_data::<Data<Context>>() else { return Ok(auth::Reach::Public) };
+    let key = KeyPath::of(request, context).await?;
+    let reach = auth::admit(request, context, key.as_ref()).await?;
+    if let Some(key) = key {
+        request.extensions_mut().insert(key);
+    }
+    Ok(reach)
 }

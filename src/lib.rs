@@ -29,6 +29,7 @@
 //! | when a write is durable, and acknowledged | `store/writer/committer.rs`, `protocol/node.rs`; bytes of large payloads `store/upload.rs` |
 //! | how long the bytes of an old version are kept | `store/writer/commit.rs` |
 //! | what a client may do | `http/auth.rs`; tokens and shared links `protocol/grant.rs` |
+//! | who may read a bucket, and where its scripts run | `http/auth/objects.rs`, `http/stage.rs` |
 //! | who may call `/gossip/` | `gossip.rs` |
 //! | what a stranger can make a node remember | `protocol/membership/acquaintance.rs`, `protocol/history/replica/hearing.rs` |
 //! | what an upload does | `blobs/put.rs` |

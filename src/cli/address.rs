@@ -6,6 +6,8 @@ use std::str::FromStr;
 use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_protocol::{BlobId, VersionId};
 
+use crate::http::keys;
+
 /// The base URL of a node, without a slash at its end.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct NodeUrl(String);
@@ -68,6 +70,31 @@ impl FromStr for BlobRef {
             share: (!share.is_empty()).then(|| share.join("&")),
             version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_protocol::ids::BadName| bad.to_string())?,
         })
+    }
+}
+
+/// What people write for a blob: a [`BlobRef`], or the link of a key, whose id only a node knows.
+#[derive(Debug, Clone)]
+pub(crate) enum BlobName {
+    Id(BlobRef),
+    Key {
+        node: NodeUrl,
+        /// With its query.
+        path: String,
+    },
+}
+
+impl FromStr for BlobName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let link = text.split('#').next().unwrap_or_default();
+        let (node, path) = link.split_at(link.match_indices('/').nth(2).map_or(link.len(), |(at, _)| at));
+        match keys::split(path.split('?').next().unwrap_or_default()) {
+            Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key { node: node.parse()?, path: path.to_owned() }),
+            Some(_) if path.ends_with('/') => Err("this is the link of a folder; with ?zip, curl or a browser gets all its files".into()),
+            Some(_) | None => text.parse().map(Self::Id),
+        }
     }
 }
 

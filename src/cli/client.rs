@@ -4,7 +4,7 @@
 //!    stand still for longer than [`IDLE`].
 //! 2. A body that is cut short looks like one that ends. So its reader compares its length and its hash with what the
 //!    node announced.
-//! 3. Redirects are not followed: nodes send none, and an upload could not be repeated.
+//! 3. Redirects are not followed: nodes send them only for folders, and an upload could not be repeated.
 //! 4. The token goes to the node named with `--node`, never to another host.
 
 use std::time::Duration;
@@ -19,7 +19,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::address::{BlobRef, NodeUrl};
+use super::address::{BlobName, BlobRef, NodeUrl};
 use super::fault::CommandFault;
 use super::screen::printable;
 
@@ -74,6 +74,20 @@ impl Client {
     /// The same client with the query of the blob's link, if that is a shared one.
     pub(crate) fn sharing(self, blob: &BlobRef) -> Self {
         Self { share: blob.share.clone(), ..self }
+    }
+
+    /// Finds the blob of that name. For a key, asks the node in its link.
+    pub(crate) async fn resolve(&self, name: &BlobName) -> Result<BlobRef, CommandFault> {
+        let (node, path) = match name {
+            BlobName::Id(blob) => return Ok(blob.clone()),
+            BlobName::Key { node, path } => (node, path),
+        };
+        let client = self.at(node);
+        let answer = client.answer(client.write(Method::HEAD, path).send()).await?;
+        let Some(id) = answer.headers().get("blob").and_then(|id| id.to_str().ok()) else {
+            return Err(CommandFault::of_status(answer.status(), format!("{node}{path} gives no file: {}", answer.status())));
+        };
+        format!("{node}/blobs/{id}?{}", path.split_once('?').map_or("", |(_, query)| query)).parse().map_err(CommandFault::Failed)
     }
 
     /// A request that reads. In a closed network, lists need the token too.

@@ -16,11 +16,12 @@ use clap::Args;
 use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
 use serde::Deserialize;
 
-use super::address::BlobRef;
+use super::address::{BlobName, BlobRef};
 use super::client::Client;
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
+use crate::http::keys::base_name;
 use fetch::Break;
 use part::{Part, Pipe};
 
@@ -36,7 +37,7 @@ const EXTENSION_MAX: usize = 20;
 pub struct GetArgs {
     /// Ids or links
     #[arg(required = true, value_name = "ID|LINK")]
-    blobs: Vec<BlobRef>,
+    blobs: Vec<BlobName>,
     /// File to write, or a folder for the blobs' own names (DIR/ makes it), or - for standard output (the default)
     #[arg(short, long, value_name = "FILE|DIR")]
     output: Option<PathBuf>,
@@ -77,6 +78,7 @@ struct Listed {
     blake3: Option<ContentHash>,
     media_type: Option<String>,
     file_name: Option<String>,
+    key: Option<String>,
 }
 
 /// Where the bytes go.
@@ -95,12 +97,16 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     let destination = destination(output, blobs.len())?;
     let client = connection.client();
     let mut tally = Tally::default();
-    for blob in &blobs {
+    let get = async |name| {
+        let blob = &client.resolve(name).await?;
         let nodes: Vec<Client> = match from.as_slice() {
             [] => vec![client.of(blob)],
             from => from.iter().map(|node| client.at(node).sharing(blob)).collect(),
         };
-        match one(screen, &nodes, blob, &destination).await {
+        one(screen, &nodes, blob, &destination).await
+    };
+    for name in &blobs {
+        match get(name).await {
             Ok(()) => {}
             Err(CommandFault::ReaderGone) => return Err(CommandFault::ReaderGone),
             Err(fault) => {
@@ -203,7 +209,7 @@ impl WantedBlob {
             size,
             blake3,
             media_type: entry.media_type.unwrap_or_default(),
-            file_name: entry.file_name,
+            file_name: entry.file_name.or(entry.key.map(|key| base_name(&key).to_owned())),
         })
     }
 

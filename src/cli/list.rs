@@ -7,14 +7,14 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::address::BlobRef;
+use super::address::BlobName;
 use super::client::{Client, with_query};
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, bytes, entries, printable, table, text_of};
 use super::{Connection, Outcome};
 
 /// Blobs requested at a time with `--all`: the most that a node gives.
-const PAGE: u32 = 1000;
+pub(super) const PAGE: u32 = 1000;
 
 /// Arguments of `ls`.
 #[derive(Debug, Args)]
@@ -49,7 +49,7 @@ pub struct LsArgs {
 pub struct RmArgs {
     /// Ids, or links (only the id in them counts: the node named with --node deletes the blob, and all others follow)
     #[arg(required = true, value_name = "ID|LINK")]
-    blobs: Vec<BlobRef>,
+    blobs: Vec<BlobName>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -59,7 +59,7 @@ pub struct RmArgs {
 pub struct BlobArgs {
     /// Id or link
     #[arg(value_name = "ID|LINK")]
-    blob: BlobRef,
+    blob: BlobName,
     /// Print the node's JSON
     #[arg(long)]
     json: bool,
@@ -123,18 +123,25 @@ fn json_entries(page: &BlobPage, continued: bool) -> String {
 }
 
 fn rows(page: &BlobPage) -> String {
-    let row = |blob: &Value| {
-        vec![text_of(blob, "id"), text_of(blob, "created"), size_of(blob), text_of(blob, "media_type"), text_of(blob, "file_name")]
-    };
+    let row = |blob: &Value| vec![text_of(blob, "id"), text_of(blob, "created"), size_of(blob), text_of(blob, "media_type"), name_of(blob)];
     table(&page.blobs.iter().map(row).collect::<Vec<_>>())
 }
 
-fn size_of(blob: &Value) -> String {
+/// The file name of a blob, or its bucket and key.
+fn name_of(blob: &Value) -> String {
+    if blob["bucket"].is_null() { text_of(blob, "file_name") } else { format!("{}/{}", text_of(blob, "bucket"), text_of(blob, "key")) }
+}
+
+pub(super) fn size_of(blob: &Value) -> String {
     blob["size"].as_u64().map(bytes).unwrap_or_default()
 }
 
 pub(crate) async fn rm(screen: &Screen, arguments: RmArgs) -> Outcome {
-    delete(screen, &arguments.connection.client(), "/blobs", arguments.blobs.iter().map(|blob| blob.id)).await
+    let (client, mut ids) = (arguments.connection.client(), Vec::new());
+    for name in &arguments.blobs {
+        ids.push(client.resolve(name).await?.id);
+    }
+    delete(screen, &client, "/blobs", ids.iter()).await
 }
 
 /// Deletes these ids in `folder`. Reports each refusal and continues, unless the node is unreachable.
@@ -155,14 +162,16 @@ pub(crate) async fn delete(screen: &Screen, client: &Client, folder: &str, ids: 
 
 pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let BlobArgs { blob, json, connection } = arguments;
-    let listing: Value = connection.client().of(&blob).json(&format!("/blobs/{}/versions", blob.id)).await?;
+    let client = connection.client();
+    let blob = client.resolve(&blob).await?;
+    let listing: Value = client.of(&blob).json(&format!("/blobs/{}/versions", blob.id)).await?;
     if json {
         return screen.line(&listing.to_string()).map(|()| Tally::default());
     }
     let row = |version: &Value| {
         let place = if version["version"] == listing["winner"] { "winner" } else { "sibling" };
         let size = if version["deleted"] == true { "deleted".into() } else { size_of(version) };
-        vec![place.into(), text_of(version, "version"), size, text_of(version, "media_type"), text_of(version, "file_name")]
+        vec![place.into(), text_of(version, "version"), size, text_of(version, "media_type"), name_of(version)]
     };
     screen.raw(&table(&entries(&listing, "versions").map(row).collect::<Vec<_>>()))?;
     screen.note(&text_of(&listing, "reason"));
@@ -171,7 +180,9 @@ pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
 
 pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let BlobArgs { blob, json, connection } = arguments;
-    let found: Value = connection.client().of(&blob).json(&format!("/blobs/{}/holders", blob.id)).await?;
+    let client = connection.client();
+    let blob = client.resolve(&blob).await?;
+    let found: Value = client.of(&blob).json(&format!("/blobs/{}/holders", blob.id)).await?;
     if json {
         return screen.line(&found.to_string()).map(|()| Tally::default());
     }

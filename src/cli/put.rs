@@ -6,6 +6,10 @@
 //! 3. The bytes are hashed on their way out, and the hash is compared with the node's.
 //! 4. A blob has a file name, but no folder. On a terminal and in the JSON, the path stands next to the link. In a
 //!    pipe, a line has only the link.
+//!
+//! With `--to`, files go into a bucket and keep their folders: see [`folder`].
+
+mod folder;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -28,10 +32,13 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use walkdir::{DirEntry, WalkDir};
 
+use self::folder::FolderUpload;
+use super::bucket::KeyRef;
 use super::client::{self, Client, IDLE, with_query};
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
+use crate::http::keys::path_of;
 
 /// Uploads in progress at the same time.
 const AT_ONCE: usize = 4;
@@ -51,6 +58,13 @@ pub struct PutArgs {
     /// --json has it as "path"; in a pipe a line is only a link
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
+    /// Upload into this folder of a bucket, and print one link. Files keep their paths below the folders that you name,
+    /// and only changed files are sent
+    #[arg(long, value_name = "BUCKET[/FOLDER]", conflicts_with = "json")]
+    to: Option<KeyRef>,
+    /// Let everybody read and list that whole bucket
+    #[arg(long, requires = "to")]
+    public: bool,
     /// Nodes that must hold each blob durably before it counts as done
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     copies: Option<u64>,
@@ -77,6 +91,8 @@ struct UploadSource {
     path: Option<PathBuf>,
     /// File name of the blob.
     name: Option<String>,
+    /// Its path below the folder that the user named, or else its name.
+    below: Option<String>,
     /// Length, if it is known beforehand: that of regular files.
     size: Option<u64>,
 }
@@ -90,6 +106,14 @@ struct Stored {
     copies: Option<u64>,
 }
 
+impl Stored {
+    /// The fault to report if fewer nodes have it than were asked for.
+    fn lacks_copies(&self, order: &UploadOrder) -> Option<CommandFault> {
+        let (copies, wanted) = self.copies.zip(order.copies).filter(|(copies, wanted)| copies < wanted)?;
+        Some(CommandFault::Failed(format!("{} is on {copies} of {wanted} nodes so far, and spreading", printable(&self.url))))
+    }
+}
+
 /// A finished upload.
 struct Done {
     /// The path of the file; `None` for standard input.
@@ -99,14 +123,15 @@ struct Done {
     raw: Value,
 }
 
-/// The copies that an upload asks for, and the seconds to wait for them.
-struct CopiesOrder {
+/// The folder that uploads go to, the copies that they ask for, and the seconds to wait for them.
+struct UploadOrder {
+    to: Option<KeyRef>,
     copies: Option<u64>,
     timeout: u64,
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
-    let PutArgs { paths, copies, timeout, name, hidden, json, connection } = arguments;
+    let PutArgs { paths, to, public, copies, timeout, name, hidden, json, connection } = arguments;
     if name.is_some() && (paths.len() != 1 || paths[0].is_dir()) {
         return Err(CommandFault::Usage("--name works with exactly one file".into()));
     }
@@ -117,9 +142,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         std::fs::metadata(path).map_err(|error| CommandFault::of_file("read", path, &error))?;
     }
     let client = connection.client();
-    let order = CopiesOrder { copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
-    // If the node is unreachable, no further upload starts. Those in progress are still reported.
-    let reachable = Cell::new(true);
+    let order = UploadOrder { to, copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
     let hidden_ones = Cell::new(0);
     let wanted = |entry: &DirEntry| {
         let (kind, is_hidden) = (entry.file_type(), !hidden && is_hidden(entry));
@@ -132,8 +155,32 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         }
         !is_hidden && !is_special
     };
-    let sources = paths.iter().flat_map(|path| sources(path, name.as_deref(), &wanted)).take_while(|_| reachable.get());
-    let mut uploads = stream::iter(sources).map(|source| upload_one(screen, &client, &order, source)).buffered(AT_ONCE);
+    let sources = paths.iter().flat_map(|path| sources(path, name.as_deref(), &wanted));
+    let tally = match &order.to {
+        None => upload_each(screen, &client, &order, sources, json).await?,
+        Some(to) => {
+            let (sources, is_one_file) = (sources.collect::<Result<_, _>>()?, paths.len() == 1 && !paths[0].is_dir());
+            FolderUpload { to, sources, is_one_file, publishes: public }.run(screen, &client, &order).await?
+        }
+    };
+    if hidden_ones.get() > 0 {
+        screen.note(&format!("left out hidden files and folders: {}; --hidden uploads them too", hidden_ones.get()));
+    }
+    Ok(tally)
+}
+
+/// Makes a blob of each source, and prints its link.
+async fn upload_each(
+    screen: &Screen,
+    client: &Client,
+    order: &UploadOrder,
+    sources: impl Iterator<Item = Result<UploadSource, CommandFault>>,
+    json: bool,
+) -> Outcome {
+    // If the node is unreachable, no further upload starts. Those in progress are still reported.
+    let reachable = Cell::new(true);
+    let sources = sources.take_while(|_| reachable.get());
+    let mut uploads = stream::iter(sources).map(|source| upload_one(screen, client, order, source)).buffered(AT_ONCE);
     let mut tally = Tally::default();
     while let Some(done) = uploads.next().await {
         match done {
@@ -144,8 +191,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
                     Some(path) if is_watched() => screen.line(&format!("{link}  {}", printable(&path)))?,
                     Some(_) | None => screen.line(&link)?,
                 }
-                if let Some((copies, wanted)) = stored.copies.zip(copies).filter(|(copies, wanted)| copies < wanted) {
-                    let missing = CommandFault::Failed(format!("{link} is on {copies} of {wanted} nodes so far, and spreading"));
+                if let Some(missing) = stored.lacks_copies(order) {
                     screen.note(&missing.to_string());
                     tally.add(missing);
                 }
@@ -156,9 +202,6 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
                 tally.add(fault);
             }
         }
-    }
-    if hidden_ones.get() > 0 {
-        screen.note(&format!("left out hidden files and folders: {}; --hidden uploads them too", hidden_ones.get()));
     }
     Ok(tally)
 }
@@ -179,32 +222,39 @@ fn sources<'a>(
     wanted: &'a dyn Fn(&DirEntry) -> bool,
 ) -> Box<dyn Iterator<Item = Result<UploadSource, CommandFault>> + 'a> {
     if is_standard_input(path) {
-        return Box::new(std::iter::once(Ok(UploadSource { path: None, name: name.map(Into::into), size: None })));
+        return Box::new(std::iter::once(Ok(UploadSource {
+            path: None,
+            name: name.map(Into::into),
+            below: name.map(Into::into),
+            size: None,
+        })));
     }
     if !path.is_dir() {
         let name = name.map(Into::into).or_else(|| path.file_name().map(|name| name.to_string_lossy().into_owned()));
-        return Box::new(std::iter::once(file_source(path, name)));
+        return Box::new(std::iter::once(file_source(path, name.clone(), name)));
     }
     let entries = WalkDir::new(path).sort_by_file_name().into_iter().filter_entry(wanted);
     let files = entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.file_type().is_dir()));
-    Box::new(files.map(|entry| {
+    let folder = path.to_owned();
+    Box::new(files.map(move |entry| {
         let entry = entry.map_err(|error| CommandFault::Failed(format!("cannot read the folder: {error}")))?;
-        file_source(entry.path(), Some(entry.file_name().to_string_lossy().into_owned()))
+        let below = entry.path().strip_prefix(&folder).ok().map(|below| below.to_string_lossy().into_owned());
+        file_source(entry.path(), Some(entry.file_name().to_string_lossy().into_owned()), below)
     }))
 }
 
-fn file_source(path: &Path, name: Option<String>) -> Result<UploadSource, CommandFault> {
+fn file_source(path: &Path, name: Option<String>, below: Option<String>) -> Result<UploadSource, CommandFault> {
     let metadata = std::fs::metadata(path).map_err(|error| CommandFault::of_file("read", path, &error))?;
     // Files of /proc and of some mounts report the size 0, but have bytes.
     let size = Some(metadata.len()).filter(|size| metadata.is_file() && *size > 0);
-    Ok(UploadSource { path: Some(path.into()), name, size })
+    Ok(UploadSource { path: Some(path.into()), name, below, size })
 }
 
 /// Uploads a source. Tries again while the node is busy, if the source can be read again.
 async fn upload_one(
     screen: &Screen,
     client: &Client,
-    order: &CopiesOrder,
+    order: &UploadOrder,
     source: Result<UploadSource, CommandFault>,
 ) -> Result<Done, CommandFault> {
     let source = source?;
@@ -232,7 +282,7 @@ async fn upload_one(
 /// Makes one attempt. Returns the node's answer, and the task that gives the hash of what was sent.
 async fn send(
     client: &Client,
-    order: &CopiesOrder,
+    order: &UploadOrder,
     source: &UploadSource,
     bar: &ProgressBar,
 ) -> Result<(JoinHandle<ContentHash>, ClientResponse), CommandFault> {
@@ -254,7 +304,11 @@ async fn send(
         ("copies", order.copies.map(|copies| copies.to_string())),
         ("timeout", order.copies.map(|_| order.timeout.to_string())),
     ];
-    let request = client.write(Method::POST, &with_query("/blobs", &query)).insert_header((header::ACCEPT, "application/json"));
+    let (method, path) = match order.to.as_ref().zip(source.below.as_ref()) {
+        Some((to, below)) => (Method::PUT, path_of(&to.bucket, &(to.prefix() + below))),
+        None => (Method::POST, "/blobs".to_owned()),
+    };
+    let request = client.write(method, &with_query(&path, &query)).insert_header((header::ACCEPT, "application/json"));
     let mut answer = std::pin::pin!(request.send_body(body));
     let mut position = None;
     loop {

@@ -5,7 +5,7 @@ use clap::Args;
 use gossip_cdn_protocol::grant::{GrantId, Rights, SignedGrant};
 use serde_json::Value;
 
-use super::address::BlobRef;
+use super::address::BlobName;
 use super::client::{Client, collect, with_query};
 use super::fault::{CommandFault, Tally};
 use super::list::delete;
@@ -63,7 +63,7 @@ pub struct RevokeArgs {
 pub struct ShareArgs {
     /// Id or link
     #[arg(value_name = "ID|LINK")]
-    blob: BlobRef,
+    blob: BlobName,
     /// How long the link opens, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "7d")]
     span: Span,
@@ -114,7 +114,9 @@ pub(crate) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
 
 pub(crate) async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {
     let ShareArgs { blob, span, connection } = arguments;
-    let answer = post(&connection.client(), &format!("/shares?blob={}&seconds={}", blob.id, span.0.as_secs())).await?;
+    let client = connection.client();
+    let blob = client.resolve(&blob).await?;
+    let answer = post(&client, &format!("/shares?blob={}&seconds={}", blob.id, span.0.as_secs())).await?;
     screen.line(&text_of(&answer, "url"))?;
     screen.note(&format!("The link opens without a token at all your nodes until {}.", text_of(&answer, "until")));
     if answer["private"] == false {

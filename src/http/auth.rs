@@ -7,12 +7,15 @@
 //! 5. Members read the status, and nothing else that needs a right.
 //! 6. A node with its owner's key takes the admin right only from tokens that it signed itself. Otherwise every other
 //!    node of that owner could issue itself a token and fetch the key.
+//! 7. An object has the rights of its bucket ([`objects`]).
 //!
 //! [`admit`] runs before every route and decides about reading. A route that changes something extracts [`MayWrite`],
 //! [`MayDelete`] or [`MayAdmin`] first, so that it reads no byte of a body without the right.
 
 mod allowance;
 mod credentials;
+mod objects;
+mod reach;
 mod watched;
 mod way;
 
@@ -29,9 +32,12 @@ use gossip_cdn_shell::problem::Problem;
 pub(super) use self::allowance::Allowance;
 use self::credentials::Credentials;
 pub(super) use self::credentials::{Signatures, share_of};
+pub(super) use self::objects::{is_foreign_object, is_public_object, may_share};
+pub(super) use self::reach::Reach;
 pub(super) use self::watched::Watched;
 pub(super) use self::way::FromHere;
 use super::errors::Fault;
+use super::keys::KeyPath;
 use super::{Audience, Context, Settings, links};
 use crate::gossip;
 
@@ -123,32 +129,49 @@ pub(super) fn grant_of(request: &HttpRequest) -> Option<Grant> {
     if let Some(Pass::Granted { grant, .. }) = request.extensions().get() { Some(*grant) } else { None }
 }
 
-/// Checks the credentials of a request in a closed network, and refuses a read that the client may not do. Returns
-/// whether the answer is a blob's that shared caches must not keep.
-pub(super) async fn admit(request: &HttpRequest) -> Result<bool, Fault> {
-    let Some(context) = request.app_data::<Data<Context>>().filter(|context| context.settings.closed) else { return Ok(false) };
-    let (path, reads) = (request.path(), [Method::GET, Method::HEAD].contains(request.method()));
-    let linked = links::opened_blob(path).filter(|_| reads);
-    if let Some(blob) = linked {
+/// Checks the credentials of a request, and refuses a read that the client may not do. `key` is the key that it names.
+pub(super) async fn admit(request: &HttpRequest, context: &Context, key: Option<&KeyPath>) -> Result<Reach, Fault> {
+    let (settings, reads) = (&context.settings, [Method::GET, Method::HEAD].contains(request.method()));
+    if let Some(key) = key {
+        identify(request, context).await?;
+        return if reads { objects::may_read_bucket(request, context, key.owner, &key.bucket) } else { Ok(Reach::Public) };
+    }
+    // This is the path as the router sees it: `/%62lobs` is `/blobs`.
+    let path = request.match_info().as_str();
+    let (linked, object) = (links::opened_blob(path).filter(|_| reads), links::object_in(path));
+    if let Some(blob) = linked.filter(|_| settings.closed) {
         if let Some(share) = share_of(request)? {
             credentials::check_share(context, blob.parse()?, share).await?.map_err(Denial::Link)?;
-            return Ok(true);
+            return object.map_or(Ok(()), |blob| may_share(context, blob)).map(|()| Reach::Shared);
         }
-        if context.settings.audience != Audience::Private {
-            return Ok(false);
+        if object.is_none() && settings.audience != Audience::Private {
+            return Ok(Reach::Public);
         }
     }
-    if let Some(shown) = Credentials::of(request.headers()) {
-        let pass = if way::may_carry_tokens(request, context) { shown.check(context).await? } else { Pass::Denied(Denial::Plain) };
-        request.extensions_mut().insert(pass);
+    identify(request, context).await?;
+    match object {
+        Some(blob) if reads => return objects::may_read_object(request, context, blob),
+        Some(blob) if !request.method().is_safe() => objects::may_change_object(request, context, blob)?,
+        Some(_) | None => {}
     }
-    if !reads || OPEN.contains(&path) || ["/assets/", "/gossip/"].iter().any(|start| path.starts_with(start)) {
-        return Ok(false);
+    if !settings.closed || !reads || OPEN.contains(&path) || ["/-/assets/", "/gossip/"].iter().any(|start| path.starts_with(start)) {
+        return Ok(Reach::Public);
     }
-    match (may(request, &context.settings, Right::Read), gossip::caller_of(request)) {
-        (Ok(()), _) => Ok(linked.is_some()),
-        (Err(_), Some(node)) if path == "/status" && context.driver.admits(node).await? => Ok(false),
+    match (may(request, settings, Right::Read), gossip::caller_of(request)) {
+        (Ok(()), _) => Ok(if linked.is_some() { Reach::Private } else { Reach::Public }),
+        (Err(_), Some(node)) if path == "/status" && context.driver.admits(node).await? => Ok(Reach::Public),
         (Err(Denial::NoToken(_)), _) if linked.is_some() => Err(Denial::Private.into()),
         (Err(denial), _) => Err(denial.into()),
     }
+}
+
+/// Notes what the credentials of a request prove in a closed network.
+async fn identify(request: &HttpRequest, context: &Context) -> Result<(), Fault> {
+    if context.settings.closed
+        && let Some(shown) = Credentials::of(request.headers())
+    {
+        let pass = if way::may_carry_tokens(request, context) { shown.check(context).await? } else { Pass::Denied(Denial::Plain) };
+        request.extensions_mut().insert(pass);
+    }
+    Ok(())
 }

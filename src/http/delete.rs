@@ -41,7 +41,7 @@ pub(super) async fn delete_named(
     remove(&request, &context, &path.0, Some(&path.1)).await
 }
 
-async fn remove(request: &HttpRequest, context: &Context, id: &str, name: Option<&str>) -> Result<HttpResponse, Problem> {
+pub(super) async fn remove(request: &HttpRequest, context: &Context, id: &str, name: Option<&str>) -> Result<HttpResponse, Problem> {
     let blob = id.parse::<BlobId>().map_err(Fault::from)?;
     // Check preconditions only for a live blob. An unknown or deleted one gets its own error, whatever they say.
     let record = context.blobs.record(blob).await.map_err(Fault::from)?;

@@ -6,7 +6,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::conditional::entity_tag;
-use super::links::link;
+use super::links::link_of;
 
 /// The description of a blob.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -28,6 +28,12 @@ pub(super) struct Described {
     media_type: Option<String>,
     /// File name, if it has one.
     file_name: Option<String>,
+    /// Its bucket, if it is an object.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bucket: Option<String>,
+    /// Its key there. The empty key holds the settings of the bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
     /// BLAKE3 of the bytes, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     blake3: Option<String>,
@@ -52,12 +58,14 @@ impl Described {
     pub(super) fn new(origin: &str, blob: BlobId, version: VersionId, payload: Option<&Payload>, now: WallTime) -> Self {
         Self {
             id: blob.to_string(),
-            url: link(origin, blob, payload.and_then(|payload| payload.file_name.as_deref())),
+            url: link_of(origin, blob, payload),
             version: version.to_string(),
             etag: payload.map(|payload| entity_tag(&payload.hash)),
             size: payload.map(|payload| payload.size),
             media_type: payload.map(|payload| payload.media_type.clone()),
             file_name: payload.and_then(|payload| payload.file_name.clone()),
+            bucket: payload.and_then(|payload| Some(payload.object.as_ref()?.bucket.clone())),
+            key: payload.and_then(|payload| Some(payload.object.as_ref()?.key.clone())),
             blake3: payload.map(|payload| payload.hash.to_string()),
             sha256: payload.map(|payload| payload.sha256.to_string()),
             created: written(version.stamp, now),
@@ -72,9 +80,9 @@ impl Described {
         Self { conflict, ..self }
     }
 
-    /// Its file name, or else its id.
+    /// Its file name or key, or else its id.
     pub(super) fn name(&self) -> &str {
-        self.file_name.as_deref().unwrap_or(&self.id)
+        self.file_name.as_ref().or(self.key.as_ref()).unwrap_or(&self.id)
     }
 }
 

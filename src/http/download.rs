@@ -33,6 +33,7 @@ use super::heads::{self, EXPOSED, Subject, media_type, timing};
 use super::links::{is_payload, link};
 use super::media::BYTES;
 use super::range::{Selection, select};
+use super::stage::Stage;
 use super::{Context, accept};
 use crate::blobs::{self, Opened};
 use crate::peers::{self, Peers, Relay};
@@ -45,11 +46,11 @@ const MISS: &str = "gossip-cdn; fwd=uri-miss; stored";
 const PASSED_ON: &str = "gossip-cdn; fwd=uri-miss";
 
 /// The query of a download.
-#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct DownloadQuery {
     /// Get this live version instead of the winner.
-    version: Option<String>,
+    pub(super) version: Option<String>,
     /// Save the payload, whatever its type.
     download: Option<String>,
 }
@@ -71,7 +72,7 @@ pub(super) async fn download(
     query: Query<DownloadQuery>,
     context: Data<Context>,
 ) -> Result<HttpResponse, Problem> {
-    serve(&request, &context, &id, None, &query).await.map_err(shared)
+    serve(&request, &context, guid(&id)?, None, &query, Stage::Blob).await.map_err(shared)
 }
 
 /// Downloads the payload of a blob by the link that ends in its file's name.
@@ -85,7 +86,11 @@ pub(super) async fn download_named(
     query: Query<DownloadQuery>,
     context: Data<Context>,
 ) -> Result<HttpResponse, Problem> {
-    serve(&request, &context, &path.0, Some(&path.1), &query).await.map_err(shared)
+    serve(&request, &context, guid(&path.0)?, Some(&path.1), &query, Stage::Blob).await.map_err(shared)
+}
+
+fn guid(id: &str) -> Result<BlobId, Problem> {
+    id.parse().map_err(|name| shared(Fault::BadName(name)))
 }
 
 /// Keeps `/blobs/{id}/versions` and the like for their own routes.
@@ -140,7 +145,8 @@ pub(super) async fn preflight_named() -> HttpResponse {
     allowed()
 }
 
-fn allowed() -> HttpResponse {
+/// The answer to a preflight.
+pub(super) fn allowed() -> HttpResponse {
     HttpResponse::NoContent()
         .insert_header((header::ALLOW, "GET, HEAD, PUT, DELETE, OPTIONS"))
         .insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
@@ -153,15 +159,16 @@ fn allowed() -> HttpResponse {
         .finish()
 }
 
-async fn serve(
+/// Answers with the payload of a blob, if it has that file name.
+pub(super) async fn serve(
     request: &HttpRequest,
     context: &Context,
-    id: &str,
+    blob: BlobId,
     name: Option<&str>,
     query: &DownloadQuery,
+    stage: Stage,
 ) -> Result<HttpResponse, Fault> {
     let started = Instant::now();
-    let blob = id.parse::<BlobId>()?;
     let wanted = query.version.as_deref().map(str::parse::<VersionId>).transpose()?;
     let (record, moment) = match context.store.moment(blob)? {
         Some(found) => found,
@@ -181,7 +188,7 @@ async fn serve(
     let conflict = record.versions().len() > 1;
     let now = (context.wall)();
     let modified = conditional::last_modified(version.stamp, now);
-    let subject = Subject { blob, version: version.id(), modified, payload, pinned: wanted.is_some(), save, in_browser, conflict };
+    let subject = Subject { blob, version: version.id(), modified, payload, pinned: wanted.is_some(), save, in_browser, conflict, stage };
 
     match conditional::of_read(request.headers(), payload.hash, version.stamp, now) {
         ReadOutcome::Failed => return Err(Fault::Condition(Some(payload.hash))),
@@ -220,6 +227,41 @@ async fn serve(
             answer.body(SizedStream::new(framing.length(), Box::pin(framing.body(move |part| opened.stream(part).boxed_local()))))
         }
     })
+}
+
+/// Answers 404 with the payload of a blob, whatever ranges and conditions say; `None` if the blob has no payload.
+pub(super) async fn as_not_found(
+    request: &HttpRequest,
+    context: &Context,
+    blob: BlobId,
+    stage: Stage,
+) -> Result<Option<HttpResponse>, Fault> {
+    let Some((version, ref payload, opened)) = open_winner(request, context, blob).await? else { return Ok(None) };
+    let modified = conditional::last_modified(version.stamp, (context.wall)());
+    let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, stage };
+    let mut answer = HttpResponse::NotFound();
+    heads::describe(&mut answer, subject, cache_status(&opened));
+    let sent = if request.method() == Method::HEAD { 0 } else { payload.size };
+    let mut answer = answer.body(SizedStream::new(payload.size, Box::pin(opened.stream(0..sent))));
+    // A client would take these for facts about the key that it asked for.
+    for name in ["accept-ranges", "blob", "etag", "expires", "last-modified", "version"] {
+        answer.headers_mut().remove(name);
+    }
+    Ok(Some(answer))
+}
+
+/// Opens the winner of a blob; `None` if the blob is unknown here or deleted.
+pub(super) async fn open_winner(
+    request: &HttpRequest,
+    context: &Context,
+    blob: BlobId,
+) -> Result<Option<(VersionId, Payload, Opened)>, Fault> {
+    let Some((record, moment)) = context.store.moment(blob)? else { return Ok(None) };
+    let Some((version, payload)) = record.winner().and_then(|winner| Some((winner.id(), winner.content.payload()?))) else {
+        return Ok(None);
+    };
+    let opened = open(request, context, (blob, version), payload, moment.payload(payload.hash)?, 0).await?;
+    Ok(Some((version, payload.clone(), opened)))
 }
 
 /// Adds the older digest field, for clients that do not know `Repr-Digest`.
@@ -263,6 +305,10 @@ fn parts_of(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -
     match select(value, payload.size) {
         Selection::Whole => Ok(Vec::new()),
         Selection::Part(part) => Ok(vec![part]),
+        // The client would apply the coding to the frame around the parts.
+        Selection::Parts(_) if payload.object.as_ref().is_some_and(|object| object.headers.contains_key("content-encoding")) => {
+            Ok(Vec::new())
+        }
         Selection::Parts(parts) => Ok(parts),
         Selection::Unsatisfiable => Err(Fault::Range(payload.size)),
     }

@@ -22,6 +22,7 @@ use super::body::{Body, GivenUp};
 use super::conditional::entity_tag;
 use super::patience::Patience;
 use crate::blobs;
+use crate::buckets::BucketFault;
 use crate::driver::Stopped;
 
 /// Why a request is not done.
@@ -33,6 +34,18 @@ pub enum Fault {
     Bad(&'static str, String),
     /// That blob was never written, as far as this node knows.
     Unknown,
+    /// The path leads to no route, and to no bucket that this node shows.
+    UnknownPath,
+    /// This node's owner has no bucket of that name.
+    UnknownBucket,
+    /// The bucket has no such key or folder.
+    UnknownKey,
+    /// The bucket has objects.
+    BucketNotEmpty,
+    /// The own host name of a bucket takes no changes.
+    OnlyRead,
+    /// Too many archives are being written.
+    TooManyZips,
     /// The name at the end of the link is not the blob's file name.
     OtherName,
     /// That version is deleted: it is a tombstone.
@@ -139,6 +152,25 @@ impl Fault {
             Self::BadName(name) => Problem::new(StatusCode::BAD_REQUEST, "bad-name", format!("{name}.")),
             Self::Bad(kind, detail) => Problem::new(StatusCode::BAD_REQUEST, kind, detail),
             Self::Unknown => Problem::new(StatusCode::NOT_FOUND, "unknown-blob", "This node knows no blob with that id."),
+            Self::UnknownPath => {
+                Problem::new(StatusCode::NOT_FOUND, "not-found", format!("There is nothing at this path. {}", super::HINT))
+            }
+            Self::UnknownBucket => {
+                Problem::new(StatusCode::NOT_FOUND, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.")
+            }
+            Self::UnknownKey => Problem::new(StatusCode::NOT_FOUND, "unknown-key", "This bucket has no file or folder of that name."),
+            Self::BucketNotEmpty => Problem::new(
+                StatusCode::CONFLICT,
+                "bucket-not-empty",
+                "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`.",
+            ),
+            Self::OnlyRead => Problem::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "method-not-allowed",
+                "This host name only shows a bucket. Send changes to the node's own address.",
+            )
+            .header("Allow", "GET, HEAD, OPTIONS"),
+            Self::TooManyZips => unavailable("busy", "This node is sending as many archives as it can at once; try again later.", 10),
             Self::OtherName => Problem::new(
                 StatusCode::NOT_FOUND,
                 "other-name",
@@ -402,6 +434,16 @@ impl From<ListFault> for Fault {
             ListFault::BadCursor => Self::Bad("bad-cursor", "This cursor does not belong to this list.".to_owned()),
             ListFault::NoIndex => Self::Bad("bad-query", format!("{fault}.")),
             ListFault::Store(fault) => Self::Store(fault),
+        }
+    }
+}
+
+impl From<BucketFault> for Fault {
+    fn from(fault: BucketFault) -> Self {
+        match fault {
+            BucketFault::Unknown => Self::UnknownBucket,
+            BucketFault::NotEmpty => Self::BucketNotEmpty,
+            BucketFault::Blob(fault) => fault.into(),
         }
     }
 }

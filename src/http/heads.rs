@@ -8,17 +8,15 @@ use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 
 use super::conditional;
 use super::digests;
-use super::disposition::{content_disposition, readable};
-use super::media::{BYTES, essence};
+use super::disposition::readable;
+use super::media::BYTES;
+use super::stage::Stage;
 
-/// No script, no plug-in, no request: only what a browser needs to show an image, a sound or a film.
-const CSP: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
-/// The same for a PDF. Some browsers do not show one in a sandbox, and none runs anything of it on this origin.
-const CSP_OF_PDF: &str = "default-src 'none'";
 /// The headers that a script of another origin may read.
-pub(super) const EXPOSED: &str = "Accept-Ranges, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \
+pub(super) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \
                                   Repr-Digest, Server-Timing, Version, X-Request-Id";
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
+const BLOB: HeaderName = HeaderName::from_static("blob");
 const VERSION: HeaderName = HeaderName::from_static("version");
 
 /// What the headers describe.
@@ -37,13 +35,15 @@ pub(super) struct Subject<'a> {
     pub(super) in_browser: bool,
     /// Concurrent versions exist.
     pub(super) conflict: bool,
+    pub(super) stage: Stage,
 }
 
 /// Adds the headers that a 304 needs (RFC 9110 section 15.4.5) and every answer has.
 pub(super) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
     let Subject { version, modified, payload, pinned, save, .. } = subject;
     let lasting = const { HeaderValue::from_static("public, max-age=31536000, immutable") };
-    let cached = if pinned { lasting } else { const { HeaderValue::from_static("no-cache") } };
+    // A bucket may become private, so caches have to ask about its objects.
+    let cached = if pinned && payload.object.is_none() { lasting } else { const { HeaderValue::from_static("no-cache") } };
     answer
         .insert_header((header::ETAG, value(conditional::entity_tag(&payload.hash))))
         .insert_header((header::LAST_MODIFIED, value(httpdate::fmt_http_date(modified))))
@@ -54,27 +54,42 @@ pub(super) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
     if !save && readable(&payload.media_type).is_some() {
         answer.insert_header((header::VARY, const { HeaderValue::from_static("Accept") }));
     }
+    kept(answer, payload, |name| matches!(name, "cache-control" | "expires"));
 }
 
 /// Adds the headers of an answer that carries the payload.
 pub(super) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, cache_status: HeaderValue) {
-    let Subject { blob, payload, save, in_browser, conflict, .. } = subject;
+    let Subject { blob, payload, save, in_browser, conflict, stage, .. } = subject;
     validate(answer, subject);
-    let policy = HeaderValue::from_static(if essence(&payload.media_type) == "application/pdf" { CSP_OF_PDF } else { CSP });
+    kept(answer, payload, |_| true);
+    if payload.object.is_some() {
+        answer.insert_header((BLOB, value(blob.to_string())));
+    }
+    if let Some(policy) = stage.policy(payload) {
+        answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
+    }
     let readable = if in_browser && !save { readable(&payload.media_type) } else { None };
     let readable = readable.and_then(|text| HeaderValue::try_from(text).ok());
     answer
         .insert_header((header::CONTENT_TYPE, readable.unwrap_or_else(|| media_type(payload))))
-        .insert_header((header::CONTENT_DISPOSITION, content_disposition(&payload.media_type, payload.file_name.as_deref(), save)))
+        .insert_header((header::CONTENT_DISPOSITION, stage.disposition(payload, save)))
         .insert_header((digests::REPR_DIGEST, digests::value(&payload.sha256)))
         .insert_header((header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") }))
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }))
-        .insert_header((header::CONTENT_SECURITY_POLICY, policy))
         .insert_header((header::CROSS_ORIGIN_RESOURCE_POLICY, const { HeaderValue::from_static("cross-origin") }))
         .insert_header((header::CACHE_STATUS, cache_status));
-    if conflict {
+    if conflict && stage != Stage::Site {
         // The link leads to the versions.
         answer.insert_header((header::LINK, value(format!("</blobs/{blob}/versions>; rel=\"version-history\""))));
+    }
+}
+
+/// Adds the wanted ones of the headers that an object keeps.
+fn kept(answer: &mut HttpResponseBuilder, payload: &Payload, is_wanted: fn(&str) -> bool) {
+    for (name, text) in payload.object.iter().flat_map(|object| &object.headers).filter(|(name, _)| is_wanted(name)) {
+        if let (Ok(name), Ok(text)) = (HeaderName::try_from(name), HeaderValue::try_from(text)) {
+            answer.insert_header((name, text));
+        }
     }
 }
 

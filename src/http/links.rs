@@ -7,16 +7,16 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::header;
-use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::member::is_base_url;
+use gossip_cdn_protocol::{BlobId, Payload};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::Settings;
+use super::{Settings, keys};
 
 /// What a blob has besides its payload. No link ends in such a name.
 const BESIDE: [&str; 3] = ["holders", "qr", "versions"];
 /// The characters that stand unescaped in a segment of a path (RFC 3986 section 2.3).
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(super) const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The client has connected by TLS.
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +28,19 @@ pub(super) fn link(origin: &str, blob: BlobId, file_name: Option<&str>) -> Strin
         Some(name) => format!("{origin}/blobs/{blob}/{}", utf8_percent_encode(name, SEGMENT)),
         None => format!("{origin}/blobs/{blob}"),
     }
+}
+
+/// The link of a version: by its key if it has one, which must be of this node's owner.
+pub(super) fn link_of(origin: &str, blob: BlobId, payload: Option<&Payload>) -> String {
+    match payload.and_then(|payload| payload.object.as_ref()).filter(|object| !keys::is_folder(&object.key)) {
+        Some(object) => format!("{origin}{}", keys::path_of(&object.bucket, &object.key)),
+        None => link(origin, blob, payload.and_then(|payload| payload.file_name.as_deref())),
+    }
+}
+
+/// The GUID in a path below `/blobs/`, if it is that of a key.
+pub(super) fn object_in(path: &str) -> Option<BlobId> {
+    path.strip_prefix("/blobs/")?.split('/').next()?.parse().ok().filter(|blob: &BlobId| blob.is_of_key())
 }
 
 /// Whether a path is that of a payload, with or without a name.

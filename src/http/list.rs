@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Context;
+use super::auth::is_foreign_object;
 use super::described::Described;
 use super::download::is_set;
 use super::errors::Fault;
@@ -55,7 +56,8 @@ pub(super) async fn list(request: HttpRequest, wish: Query<ListParams>, context:
     let query = query(wish.into_inner())?;
     let page = context.store.list(&query).map_err(Fault::from)?;
     let (origin, now) = (origin_of(&request, &context.settings), (context.wall)());
-    let blobs = page.entries.iter().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
+    let shown = page.entries.iter().filter(|(blob, _)| !is_foreign_object(&context, *blob));
+    let blobs = shown.filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
 }
 
@@ -87,11 +89,15 @@ fn query(wish: ListParams) -> Result<ListQuery, Fault> {
     if which != Which::Live && order != Order::Newest {
         return bad("Deleted blobs and conflicts can only be listed newest first.");
     }
-    let limit = match wish.limit.unwrap_or(LIMIT) {
-        0 => return bad("limit must be at least 1."),
-        limit => limit.min(MAX_LIMIT),
-    };
-    Ok(ListQuery { order, name: wish.name, which, after: wish.after, limit })
+    Ok(ListQuery { order, name: wish.name, which, after: wish.after, limit: page_limit(wish.limit)? })
+}
+
+/// How many entries a page has if the client asks for so many.
+pub(super) fn page_limit(wish: Option<usize>) -> Result<usize, Fault> {
+    match wish.unwrap_or(LIMIT) {
+        0 => Err(Fault::Bad("bad-query", "limit must be at least 1.".to_owned())),
+        limit => Ok(limit.min(MAX_LIMIT)),
+    }
 }
 
 #[cfg(test)]

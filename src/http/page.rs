@@ -1,5 +1,5 @@
-//! The node's page. It is useful without scripts: it shows the node, a form, the newest blobs and the members. The
-//! modules of `src/web` replace it with the live page.
+//! The node's page. It is useful without scripts: it shows the node, a form, the newest blobs, the buckets and
+//! the members. The modules of `src/web` replace it with the live page.
 //!
 //! 1. Names and types come from strangers, so all text enters the page through [`Text`].
 //! 2. The page runs only the embedded modules ([`gossip_cdn_shell::page`]), which together have less than 150 KB.
@@ -18,12 +18,15 @@ use gossip_cdn_store::{ListQuery, Order};
 use super::auth::MayRead;
 use super::described::Described;
 use super::errors::Fault;
+use super::keys::path_of;
 use super::links::origin_of;
 use super::list::describe;
 use super::{Audience, Context};
 
 /// How many blobs the page shows.
 const NEWEST: usize = 20;
+/// How many buckets the page shows.
+const BUCKETS: usize = 50;
 /// How many members the page shows.
 const MEMBERS: usize = 50;
 
@@ -32,8 +35,9 @@ const SCRIPT: &str = "node.js";
 
 /// The files of the page.
 pub(super) const ASSETS: Assets = Assets(gossip_cdn_shell::assets!("../web":
-    "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js" "marks.js"
-    "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "share.js" "spread.js" "texts.js" "uploads.js"));
+    "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "buckets.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js"
+    "marks.js" "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "share.js" "spread.js" "texts.js"
+    "uploads.js"));
 
 /// The content for a client that may not read.
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node belongs to a closed network. Its page needs a token, and scripts \
@@ -64,8 +68,13 @@ async fn content(context: &Context, origin: &str) -> Result<String, Fault> {
     let list = context.store.list(&ListQuery { order: Order::Newest, limit: NEWEST, ..ListQuery::default() })?;
     let now = (context.wall)();
     let blobs: Vec<Described> = list.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
-    let parts =
-        [head(&status, context.store.usage().live_blobs), form(context, origin), newest(&blobs, list.next.is_some()), people(&members)];
+    let parts = [
+        head(&status, context.store.usage().live_blobs),
+        form(context, origin),
+        newest(&blobs, list.next.is_some()),
+        buckets(context)?,
+        people(&members),
+    ];
     Ok(parts.concat())
 }
 
@@ -117,6 +126,14 @@ fn form(context: &Context, origin: &str) -> String {
 fn newest(blobs: &[Described], more: bool) -> String {
     let rest = if more { "<p class=\"soft\">All of them: <a href=\"/blobs\">/blobs</a></p>" } else { "" };
     format!("<section class=\"card\"><h2>Newest blobs</h2>{}{rest}</section>", blob_list(blobs))
+}
+
+fn buckets(context: &Context) -> Result<String, Fault> {
+    let found = context.buckets.list("", "", BUCKETS + 1)?;
+    let entry = |name: &str| format!("<li><a href=\"{}\">{}</a></li>", Text(&path_of(name, "")), Text(name));
+    let shown: String = found.iter().take(BUCKETS).map(|bucket| entry(&bucket.name)).collect();
+    let rest = if found.len() > BUCKETS { "<p class=\"soft\">All of them: <a href=\"/-/buckets\">/-/buckets</a></p>" } else { "" };
+    Ok(if found.is_empty() { shown } else { format!("<section class=\"card\"><h2>Buckets</h2><ul>{shown}</ul>{rest}</section>") })
 }
 
 fn people(members: &[MemberView]) -> String {

@@ -14,7 +14,7 @@ use gossip_cdn_shell::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::auth::{MayAdmin, MayRead, grant_of};
+use super::auth::{MayAdmin, MayRead, grant_of, is_public_object, may_share};
 use super::errors::Fault;
 use super::links::{link, origin_of};
 use super::{Audience, Context};
@@ -166,6 +166,7 @@ pub(super) async fn share(
 ) -> Result<HttpResponse, Problem> {
     let (issuer, key) = signer(&context)?;
     let blob: BlobId = query.blob.parse().map_err(Fault::BadName)?;
+    may_share(&context, blob)?;
     let record = context.blobs.record(blob).await.map_err(Fault::from)?.unwrap_or_default();
     let winner = record.winner().ok_or(Fault::Unknown)?;
     // A version that lost against a delete can still be read.
@@ -175,7 +176,11 @@ pub(super) async fn share(
     let until = end(&context, query.seconds.unwrap_or(7 * DAY))?.min(grant_of(&request).map_or(u64::MAX, |grant| grant.until.0 / 1000));
     let signed = Share::new(blob, until, issuer, &key);
     let url = format!("{}?{signed}", link(&origin_of(&request, &context.settings), blob, name));
-    let shown = ShareShown { url, until: rfc3339(signed.end()), private: context.settings.audience == Audience::Private };
+    let private = match context.settings.audience {
+        Audience::Private | Audience::Links if blob.is_of_key() => !is_public_object(&context, blob)?,
+        audience @ (Audience::Private | Audience::Links | Audience::Everybody) => audience == Audience::Private,
+    };
+    let shown = ShareShown { url, until: rfc3339(signed.end()), private };
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
 }
 

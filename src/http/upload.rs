@@ -12,6 +12,7 @@ use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, post, put};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::version::MAX_TEXT;
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, VersionId, wire};
 use serde::Deserialize;
@@ -21,7 +22,8 @@ use super::body::Body;
 use super::described::Described;
 use super::disposition::clean_name;
 use super::errors::{Fault, refuse_upload};
-use super::links::{link, origin_of};
+use super::keys::base_name;
+use super::links::{link, link_of, origin_of};
 use super::media::{BYTES, TypeDetector, bad_media_type, essence};
 use super::{Context, accept, body, conditional, digests, page};
 use crate::blobs::{Arrived, Condition, Copies};
@@ -78,7 +80,7 @@ pub(super) async fn put_named(
     context: Data<Context>,
 ) -> HttpResponse {
     let body = Body::new(payload, context.settings.patience);
-    let target = Target { blob: None, name: Some(name.into_inner()) };
+    let target = Target { blob: None, name: Some(name.into_inner()), object: None };
     let answer = if request.path() == "/blobs" {
         let detail = "/blobs is a route of the node: use PUT / for a new blob, and PUT /?name=blobs to name it blobs.";
         Err(Fault::Bad("own-path", detail.to_owned()))
@@ -100,7 +102,7 @@ pub(super) async fn put_unnamed(
     context: Data<Context>,
 ) -> HttpResponse {
     let body = Body::new(payload, context.settings.patience);
-    let target = Target { blob: None, name: None };
+    let target = Target { blob: None, name: None, object: None };
     raw(&request, &context, &query, body.clone(), target).await.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
 }
 
@@ -122,7 +124,7 @@ pub(super) async fn post(
     let answer = if is_form {
         form(&request, &context, &query, body.clone()).await
     } else {
-        raw(&request, &context, &query, body.clone(), Target { blob: None, name: None }).await
+        raw(&request, &context, &query, body.clone(), Target { blob: None, name: None, object: None }).await
     };
     answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
 }
@@ -148,7 +150,7 @@ pub(super) async fn put(
     let answer = match (id.parse::<BlobId>(), &query.from_version) {
         (Err(name), _) => Err(name.into()),
         (Ok(blob), Some(version)) => restore(&request, &context, &query, body.clone(), blob, version).await,
-        (Ok(blob), None) => raw(&request, &context, &query, body.clone(), Target { blob: Some(blob), name: None }).await,
+        (Ok(blob), None) => raw(&request, &context, &query, body.clone(), Target { blob: Some(blob), name: None, object: None }).await,
     };
     answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
 }
@@ -172,7 +174,7 @@ pub(super) async fn replace_named(
     let body = Body::new(payload, context.settings.patience);
     let answer = match id.parse::<BlobId>() {
         Err(name) => Err(name.into()),
-        Ok(blob) => raw(&request, &context, &query, body.clone(), Target { blob: Some(blob), name: Some(name) }).await,
+        Ok(blob) => raw(&request, &context, &query, body.clone(), Target { blob: Some(blob), name: Some(name), object: None }).await,
     };
     answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
 }
@@ -197,6 +199,23 @@ struct Target {
     blob: Option<BlobId>,
     /// The name in the path.
     name: Option<String>,
+    /// Its key and headers, if it goes into a bucket.
+    object: Option<Box<Object>>,
+}
+
+/// Creates or replaces an object, whose GUID is `blob`.
+pub(super) async fn keyed(
+    request: &HttpRequest,
+    context: &Context,
+    query: &UploadQuery,
+    body: Body,
+    blob: BlobId,
+    object: Object,
+) -> Result<HttpResponse, Fault> {
+    match &query.from_version {
+        Some(version) => restore(request, context, query, body, blob, version).await,
+        None => raw(request, context, query, body, Target { blob: Some(blob), name: None, object: Some(Box::new(object)) }).await,
+    }
 }
 
 async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut body: Body, target: Target) -> Result<HttpResponse, Fault> {
@@ -213,7 +232,10 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
     let declared = content_type(headers)?.filter(|text| essence(text) != "application/x-www-form-urlencoded");
     let before = target.blob.map(|blob| context.store.blob(blob)).transpose()?.flatten();
     let before = before.as_ref().and_then(|record| record.winner()?.content.payload());
-    let (file_name, mut detector) = named(file_name(given.as_deref())?, declared, before)?;
+    let (file_name, mut detector) = match &target.object {
+        Some(object) => (None, TypeDetector::new(declared, Some(base_name(&object.key)))?),
+        None => refuse_coding(headers).and_then(|()| named(file_name(given.as_deref())?, declared, before))?,
+    };
 
     let length = content_length(headers).unwrap_or_default();
     context.blobs.check_size(length)?;
@@ -227,9 +249,17 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
         return Err(Fault::Digest);
     }
     allowance.charge(context).await?;
+    if let Some(object) = &target.object {
+        context.buckets.make(&object.bucket).await?;
+    }
     let written = context
         .blobs
-        .publish(target.blob, vec![Arrived { stored, media_type: detector.media_type(), file_name, object: None }], condition, copies)
+        .publish(
+            target.blob,
+            vec![Arrived { stored, media_type: detector.media_type(), file_name, object: target.object }],
+            condition,
+            copies,
+        )
         .await?;
     Ok(answer(request, context, &written, query))
 }
@@ -238,6 +268,7 @@ async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, bod
     let headers = request.headers();
     let copies = query.copies()?;
     refuse_partial(headers)?;
+    refuse_coding(headers)?;
     let condition = condition(headers, context, None)?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let patience = context.settings.patience;
@@ -316,8 +347,7 @@ async fn restore(
 
 fn answer(request: &HttpRequest, context: &Context, written: &[Written], query: &UploadQuery) -> HttpResponse {
     let (origin, now) = (origin_of(request, &context.settings), (context.wall)());
-    let link_of =
-        |written: &Written| link(&origin, written.blob, written.payload.as_ref().and_then(|payload| payload.file_name.as_deref()));
+    let link_of = |written: &Written| link_of(&origin, written.blob, written.payload.as_ref());
     let mut answer = if written.iter().any(|written| Some(written.copies) < query.copies) {
         HttpResponse::Accepted()
     } else if written.iter().all(|written| written.replaced) {
@@ -327,7 +357,8 @@ fn answer(request: &HttpRequest, context: &Context, written: &[Written], query: 
     };
     answer.insert_header((header::VARY, "Accept")).insert_header((header::CACHE_CONTROL, "no-store"));
     if let [written] = written {
-        answer.insert_header((header::LOCATION, link(&origin, written.blob, None))).insert_header(("Version", written.version.to_string()));
+        let location = if written.blob.is_of_key() { link_of(written) } else { link(&origin, written.blob, None) };
+        answer.insert_header((header::LOCATION, location)).insert_header(("Version", written.version.to_string()));
         if let Some(payload) = &written.payload {
             answer.insert_header((header::ETAG, conditional::entity_tag(&payload.hash)));
         }
@@ -368,7 +399,7 @@ pub(super) fn condition(headers: &HeaderMap, context: &Context, blob: Option<Blo
     Ok(condition)
 }
 
-/// Refuses a body that is not a plain, whole payload.
+/// Refuses a body that is not a whole payload.
 fn refuse_partial(headers: &HeaderMap) -> Result<(), Fault> {
     if headers.keys().any(|name| name == "tus-resumable" || name.as_str().starts_with("x-amz-")) {
         return Err(Fault::Bad("other-protocol", "This node supports neither S3 nor tus; upload with a plain PUT or POST.".to_owned()));
@@ -377,6 +408,11 @@ fn refuse_partial(headers: &HeaderMap) -> Result<(), Fault> {
         // RFC 9110 section 14.5: a server without partial writes must not take a part for the whole.
         return Err(Fault::Bad("partial-upload", "Content-Range is not supported; upload the whole payload.".to_owned()));
     }
+    Ok(())
+}
+
+/// Refuses a content coding, which only an object can keep.
+fn refuse_coding(headers: &HeaderMap) -> Result<(), Fault> {
     let codings = headers.get_all(header::CONTENT_ENCODING).flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     if codings.into_iter().all(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"identity")) { Ok(()) } else { Err(Fault::Coding) }
 }
@@ -468,8 +504,8 @@ mod tests {
     #[test]
     fn parts_and_codings_are_refused() {
         assert!(refuse_partial(&headers(&[])).is_ok());
-        assert!(refuse_partial(&headers(&[(header::CONTENT_ENCODING, "identity")])).is_ok());
-        assert!(refuse_partial(&headers(&[(header::CONTENT_ENCODING, "identity, gzip")])).is_err());
+        assert!(refuse_coding(&headers(&[(header::CONTENT_ENCODING, "identity")])).is_ok());
+        assert!(refuse_coding(&headers(&[(header::CONTENT_ENCODING, "identity, gzip")])).is_err());
         assert!(refuse_partial(&headers(&[(header::CONTENT_RANGE, "bytes 0-1/2")])).is_err());
     }
 

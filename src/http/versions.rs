@@ -10,10 +10,11 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Context;
+use super::auth::is_foreign_object;
 use super::conditional::entity_tag;
 use super::described::written;
 use super::errors::Fault;
-use super::links::{link, origin_of};
+use super::links::{link_of, origin_of};
 
 /// The live versions of a blob.
 #[derive(Debug, Serialize, ToSchema)]
@@ -53,6 +54,12 @@ struct LiveVersion {
     media_type: Option<String>,
     /// File name.
     file_name: Option<String>,
+    /// Its bucket, if it is an object.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bucket: Option<String>,
+    /// Its key there. The empty key holds the settings of the bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
     /// BLAKE3 of the bytes, in hexadecimal.
     blake3: Option<String>,
     /// SHA-256 of the bytes, in hexadecimal.
@@ -68,11 +75,11 @@ pub(super) async fn versions(request: HttpRequest, id: Path<String>, context: Da
     let blob = id.parse::<BlobId>().map_err(Fault::from)?;
     let record = context.blobs.record(blob).await.map_err(Fault::from)?.unwrap_or_default();
     let winner = record.winner().ok_or(Fault::Unknown)?;
-    let name = winner.content.payload().and_then(|payload| payload.file_name.as_deref());
+    let named = winner.content.payload().filter(|_| !is_foreign_object(&context, blob));
     let now = (context.wall)();
     let answer = Versions {
         id: blob.to_string(),
-        url: link(&origin_of(&request, &context.settings), blob, name),
+        url: link_of(&origin_of(&request, &context.settings), blob, named),
         winner: winner.id().to_string(),
         reason: reason(&record),
         versions: record.versions().iter().map(|version| shown(version, now)).collect(),
@@ -93,6 +100,8 @@ fn shown(version: &Version, now: WallTime) -> LiveVersion {
         etag: payload.map(|payload| entity_tag(&payload.hash)),
         media_type: payload.map(|payload| payload.media_type.clone()),
         file_name: payload.and_then(|payload| payload.file_name.clone()),
+        bucket: payload.and_then(|payload| Some(payload.object.as_ref()?.bucket.clone())),
+        key: payload.and_then(|payload| Some(payload.object.as_ref()?.key.clone())),
         blake3: payload.map(|payload| payload.hash.to_string()),
         sha256: payload.map(|payload| payload.sha256.to_string()),
     }

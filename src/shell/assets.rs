@@ -2,7 +2,7 @@
 //!
 //! 1. A file's entity tag is made from its bytes, and browsers ask about the file each time they use it. So a new
 //!    binary never runs with old files.
-//! 2. Only embedded files are served under `/assets/`. A page runs only those that it names ([`crate::page`]).
+//! 2. Only embedded files are served under `/-/assets/`. A page runs only those that it names ([`crate::page`]).
 
 #![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
 
@@ -17,7 +17,7 @@ use crate::problem::Problem;
 /// A file of a page.
 #[derive(Debug, Clone, Copy)]
 pub struct Asset {
-    /// Its name below `/assets/`.
+    /// Its name below `/-/assets/`.
     pub name: &'static str,
     /// Its content.
     pub body: &'static str,
@@ -57,21 +57,28 @@ impl Asset {
 #[utoipa::path(tag = "node", params(("name" = String, Path, description = "A file that the page names")),
     responses((status = 200, description = "The file", body = String), (status = 304, description = "The file has not changed"),
         (status = 404, description = "No such file", content_type = "application/problem+json")))]
-#[get("/assets/{name}")]
+#[get("/-/assets/{name}")]
 pub async fn asset(request: HttpRequest, name: Path<String>, assets: Data<Assets>) -> Result<HttpResponse, Problem> {
-    let Some(asset) = assets.0.iter().find(|asset| asset.name == name.as_str()) else {
-        return Err(Problem::of_status(StatusCode::NOT_FOUND));
-    };
-    let tag = asset.entity_tag();
-    let known = request.headers().get(header::IF_NONE_MATCH).and_then(|given| given.to_str().ok());
-    let is_known = known.is_some_and(|given| given.split(',').any(|given| given.trim().trim_start_matches("W/") == tag));
-    let mut answer = if is_known { HttpResponse::NotModified() } else { HttpResponse::Ok() };
-    answer
-        .insert_header((header::ETAG, tag))
-        .insert_header((header::CACHE_CONTROL, "no-cache"))
-        .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
-        .insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"));
-    Ok(if is_known { answer.finish() } else { answer.content_type(asset.media_type()).body(asset.body) })
+    assets.answer(&request, &name)
+}
+
+impl Assets {
+    /// Answers a request for the file of that name.
+    pub fn answer(self, request: &HttpRequest, name: &str) -> Result<HttpResponse, Problem> {
+        let Some(file) = self.0.iter().find(|file| file.name == name) else {
+            return Err(Problem::of_status(StatusCode::NOT_FOUND));
+        };
+        let tag = file.entity_tag();
+        let known = request.headers().get(header::IF_NONE_MATCH).and_then(|given| given.to_str().ok());
+        let is_known = known.is_some_and(|given| given.split(',').any(|given| given.trim().trim_start_matches("W/") == tag));
+        let mut answer = if is_known { HttpResponse::NotModified() } else { HttpResponse::Ok() };
+        answer
+            .insert_header((header::ETAG, tag))
+            .insert_header((header::CACHE_CONTROL, "no-cache"))
+            .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
+            .insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"));
+        Ok(if is_known { answer.finish() } else { answer.content_type(file.media_type()).body(file.body) })
+    }
 }
 
 #[cfg(test)]
@@ -86,13 +93,13 @@ mod tests {
         let files = Assets(&[Asset { name: "a.js", body: "1" }, Asset { name: "b.css", body: "1" }]);
         let app = init_service(App::new().app_data(Data::new(files)).service(asset)).await;
         let ask = |path: &str| TestRequest::get().uri(path);
-        let first = call_service(&app, ask("/assets/a.js").to_request()).await;
+        let first = call_service(&app, ask("/-/assets/a.js").to_request()).await;
         assert_eq!(first.headers().get("content-type").unwrap(), "text/javascript; charset=utf-8");
-        let again = ask("/assets/a.js").insert_header(("if-none-match", first.headers().get("etag").unwrap().clone())).to_request();
+        let again = ask("/-/assets/a.js").insert_header(("if-none-match", first.headers().get("etag").unwrap().clone())).to_request();
         assert_eq!(call_service(&app, again).await.status(), StatusCode::NOT_MODIFIED);
-        let style = call_service(&app, ask("/assets/b.css").to_request()).await;
+        let style = call_service(&app, ask("/-/assets/b.css").to_request()).await;
         assert_eq!(style.headers().get("content-type").unwrap(), "text/css; charset=utf-8");
-        for nothing in ["/assets/c.js", "/assets/..%2fa.js", "/assets/"] {
+        for nothing in ["/-/assets/c.js", "/-/assets/..%2fa.js", "/-/assets/"] {
             assert_eq!(call_service(&app, ask(nothing).to_request()).await.status(), StatusCode::NOT_FOUND, "{nothing}");
         }
     }

@@ -105,6 +105,11 @@ impl Origins {
     }
 }
 
+/// The name that a request is for, in lower case and without a port.
+pub fn host_name(request: &RequestHead) -> Option<String> {
+    split(host(request).ok()?).map(|(name, _)| name)
+}
+
 /// The authority that a request is for: from its target if that is absolute (RFC 9112 section 3.2.2), else from `Host`.
 fn host(request: &RequestHead) -> Result<&str, Problem> {
     if let Some(authority) = request.uri.authority() {

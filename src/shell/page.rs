@@ -20,7 +20,7 @@ pub struct Page<'a> {
     pub title: &'a str,
     /// The text at the right of its head.
     pub whose: &'a str,
-    /// The script below `/assets/` that makes it live; `None` for a static page.
+    /// The script below `/-/assets/` that makes it live; `None` for a static page.
     pub script: Option<&'a str>,
     /// Its content without a script: HTML.
     pub body: &'a str,
@@ -55,15 +55,15 @@ impl Page<'_> {
         let scripts = self.script.map_or_else(String::new, |script| {
             let others = assets.0.iter().filter(|asset| asset.name.ends_with(".js") && asset.name != script);
             let early: String =
-                others.map(|asset| format!("<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/assets/{}\">", asset.name)).collect();
-            format!("{early}<script type=\"module\" nonce=\"{nonce}\" src=\"/assets/{script}\"></script>")
+                others.map(|asset| format!("<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/-/assets/{}\">", asset.name)).collect();
+            format!("{early}<script type=\"module\" nonce=\"{nonce}\" src=\"/-/assets/{script}\"></script>")
         });
         format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><meta name=\"color-scheme\" content=\"light dark\">\
-             <link rel=\"icon\" href=\"/assets/icon.svg\" type=\"image/svg+xml\"><link rel=\"stylesheet\" nonce=\"{nonce}\" href=\"/assets/page.css\">{scripts}</head>\
+             <link rel=\"icon\" href=\"/-/assets/icon.svg\" type=\"image/svg+xml\"><link rel=\"stylesheet\" nonce=\"{nonce}\" href=\"/-/assets/page.css\">{scripts}</head>\
              <body><a class=\"skip\" href=\"#page\">Skip to the content</a>\
-             <header class=\"top\"><div><a class=\"brand\" href=\"/\"><img src=\"/assets/icon.svg\" width=\"28\" height=\"28\" alt=\"\">Gossip CDN</a>\
+             <header class=\"top\"><div><a class=\"brand\" href=\"/\"><img src=\"/-/assets/icon.svg\" width=\"28\" height=\"28\" alt=\"\">Gossip CDN</a>\
              <nav id=\"views\" aria-label=\"Views\"></nav><span class=\"where\">{whose}</span></div></header>\
              <div id=\"banner\" role=\"alert\" hidden></div><main id=\"page\" tabindex=\"-1\"><div class=\"plain\">{body}</div></main>\
              <div id=\"said\" class=\"unseen\" role=\"status\"></div><div id=\"toasts\" role=\"status\"></div><footer>{foot}</footer></body></html>\n",

@@ -1,9 +1,13 @@
 // The node, as the page asks it.
 
+import { escaped, isOfKey } from './format.js';
 import { general } from './texts.js';
 
 /** Which links open a blob in a closed network: 'links' for all, 'private' for shared ones. Undefined in an open network. */
 export const audience = document.querySelector('[data-audience]')?.dataset.audience;
+
+/** Whether the plain link of a blob may need a token. */
+export const isGuarded = (id) => audience === 'private' || (audience !== undefined && isOfKey(id));
 
 let token = sessionStorage.getItem('token') ?? '';
 let askForToken = async () => null;
@@ -83,7 +87,7 @@ export function upload(file, progress, old) {
   let cancelled = false;
   const once = () => new Promise((resolve, reject) => {
     const name = file.name ? `?name=${encodeURIComponent(file.name)}` : '';
-    if (old) request.open('PUT', `/blobs/${old.id}`);
+    if (old) request.open('PUT', old.bucket ? `/-/buckets/${old.bucket}/${escaped(old.key)}` : `/blobs/${old.id}`);
     else request.open('POST', `/blobs${name}`);
     const condition = old ? { 'if-match': old.etag } : {};
     for (const [header, value] of Object.entries(headers({ accept: 'application/json', ...condition }))) request.setRequestHeader(header, value);

@@ -1,6 +1,7 @@
 // One blob: what it is, what is in it, where it is.
 
-import { ask, audience, credentials, read } from './api.js';
+import { ask, credentials, isGuarded, read } from './api.js';
+import { folderLink } from './buckets.js';
 import { code as picture } from './code.js';
 import { confirmed, copyButton, h, show, toast } from './dom.js';
 import { brief, called, date, host, size } from './format.js';
@@ -15,7 +16,8 @@ import { section as uploads, take } from './uploads.js';
 
 export function blobView(place, id) {
   const body = h('div', null, h('p', { className: 'soft' }, general.loading));
-  place.append(h('p', { className: 'back' }, h('a', { href: '#/' }, `← ${texts.back}`)), body);
+  const back = h('a', { href: '#/' }, `← ${texts.back}`);
+  place.append(h('p', { className: 'back' }, back), body);
   let version = null;
   let following = null;
   let deleting = false;
@@ -39,6 +41,9 @@ export function blobView(place, id) {
 
   function draw(blob, found, shown) {
     const name = called(blob);
+    // The link of another owner's object has no key. Under that key, this node would write into its own owner's bucket.
+    const hasKey = !new URL(blob.url).pathname.startsWith('/blobs/');
+    if (hasKey) Object.assign(back, { href: folderLink(blob.bucket, blob.key.replace(/[^/]*$/, '')), textContent: `← ${texts.folder}` });
     const meter = spreadMeter();
     const where = h('ul', { className: 'holders' });
     const members = read('/members').then((answer) => answer.members, () => []);
@@ -50,7 +55,7 @@ export function blobView(place, id) {
       try {
         await ask(`/blobs/${id}`, { method: 'DELETE', headers: { 'if-match': blob.etag } });
         toast(texts.removed(name));
-        location.hash = '#/';
+        location.hash = back.hash;
       } catch (error) { deleting = false; toast(general.failed(why(error))); }
     });
     const other = h('input', { type: 'file', id: 'other', className: 'unseen' });
@@ -70,7 +75,7 @@ export function blobView(place, id) {
       h('div', { className: 'row' }, copyButton(blob.url, blobs.copyLink, ''), shareButton(blob),
         h('a', { className: 'button', href: `/blobs/${id}`, target: '_blank', rel: 'noopener' }, blobs.open),
         h('a', { className: 'button', href: `/blobs/${id}?download`, download: '' }, blobs.download),
-        other, h('label', { className: 'button', htmlFor: 'other' }, texts.replace), remove),
+        hasKey || !blob.bucket ? [other, h('label', { className: 'button', htmlFor: 'other' }, texts.replace), remove] : null),
       h('div', { className: 'columns' },
         h('section', { className: 'card' }, h('h2', null, texts.preview), preview(blob) ?? h('p', { className: 'soft' }, texts.noPreview)),
         h('section', { className: 'card' }, h('h2', null, spread.holders), where, code)),
@@ -113,9 +118,9 @@ function facts(blob, found) {
 
 function commands(blob, shown) {
   const lines = [
-    [texts.download, `curl ${audience === 'private' ? shown : ''}-OJ '${blob.url}?download'`],
+    [texts.download, `curl ${isGuarded(blob.id) ? shown : ''}-OJ '${blob.url}?download'`],
     // The command line sends its token only to the node that --node names.
-    [texts.resume, `gossip-cdn get ${audience === 'private' ? `${blob.id} --node ${new URL(blob.url).origin}` : blob.url} -o .`],
+    [texts.resume, `gossip-cdn get ${isGuarded(blob.id) ? `${blob.id} --node ${new URL(blob.url).origin}` : blob.url} -o .`],
     [texts.replace, `curl ${shown}-T FILE ${blob.url}`], [texts.remove, `curl ${shown}-X DELETE ${blob.url}`],
   ];
   const row = ([what, line]) => h('li', null, h('span', { className: 'soft what' }, what), h('code', { tabIndex: 0 }, line), copyButton(line, general.copy, 'quiet small'));

@@ -2,7 +2,7 @@
 
 import { credentials, read } from './api.js';
 import { h, keepFocus, show } from './dom.js';
-import { called, isId, size } from './format.js';
+import { called, isId, isOfKey, size } from './format.js';
 import { calmly, follow } from './live.js';
 import { when } from './members.js';
 import { notice, problem } from './notices.js';
@@ -82,7 +82,7 @@ export function blobsView(place) {
   // The first page follows what happens; who has read on is asked first, so that nothing moves under a finger.
   const soon = calmly(() => (shown.length <= PAGE ? load() : draw()));
   const stop = follow('/events', {
-    record: ({ id }) => { changes += 1; askAgain(id); soon(); },
+    record: ({ id }) => { askAgain(id); if (!isOfKey(id)) { changes += 1; soon(); } },
     holder: ({ id }) => askAgain(id),
   }, soon);
   show(body, h('div', { className: 'waiting', 'aria-hidden': 'true' }, [1, 2, 3].map(() => h('i'))));

@@ -56,7 +56,7 @@ export function conflictsView(place, wanted) {
 }
 
 function conflict(found, done) {
-  const name = called({ ...found.versions[0], id: found.id, file_name: found.versions.find((version) => version.file_name)?.file_name });
+  const name = called({ ...found.versions.find((version) => version.file_name || version.bucket), id: found.id });
   return h('section', { className: 'card conflict', 'aria-label': name, 'data-id': found.id },
     h('h2', null, h('a', { href: `#/blob/${found.id}` }, name)),
     h('p', { className: 'soft' }, h('strong', null, `${texts.reason}: `), found.reason),
@@ -83,7 +83,7 @@ function card(found, version, wins, done) {
   ];
   return h('li', { className: wins ? 'version wins' : 'version' },
     h('p', { className: 'head' }, h('span', { className: wins ? 'chip good' : 'chip' }, wins ? texts.winner : texts.sibling),
-      h('strong', null, version.deleted ? texts.tombstone : `${tame(version.file_name ?? '')} ${size(version.size)}`)),
+      h('strong', null, version.deleted ? texts.tombstone : version.key === '' ? texts.settings : `${tame(version.file_name ?? '')} ${size(version.size)}`)),
     version.deleted ? null : preview({ ...version, id: found.id }, true),
     h('dl', { className: 'facts' }, rows.filter(Boolean).map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)))),
     h('div', { className: 'row' }, choose, version.deleted ? null : h('a', { className: 'button', href: `${source}&download`, download: '' }, texts.download)));

@@ -48,4 +48,10 @@ export const tame = (name) => name.replace(/[\u0000-\u001f\u007f-\u009f\u061c\u2
 /** Whether a text is a GUID as the node writes it. */
 export const isId = (text) => /^[0-9a-f]{8}-([0-9a-f]{4}-){3}[0-9a-f]{12}$/.test(text);
 
-export const called = (blob) => (blob.file_name ? tame(blob.file_name) : blob.id);
+/** Whether a GUID is made from a bucket and a key. */
+export const isOfKey = (id) => /^.{14}8.{4}[ab]/.test(id);
+
+/** A key as a path has it. */
+export const escaped = (key) => key.split('/').map(encodeURIComponent).join('/');
+
+export const called = (blob) => tame(blob.bucket ? `${blob.bucket}/${blob.key}` : blob.file_name || blob.id);

@@ -3,18 +3,20 @@
 import { audience, onToken, read } from './api.js';
 import { blobView } from './blob.js';
 import { blobsView } from './blobs.js';
+import { bucketsView } from './buckets.js';
 import { conflictsView } from './conflicts.js';
 import { announce, h, show } from './dom.js';
-import { count as numeral, isId } from './format.js';
+import { count as numeral, isId, isOfKey } from './format.js';
 import { messagesView } from './messages.js';
 import { networkView } from './network.js';
 import { whileUnreachable } from './notices.js';
 import { signLinks } from './share.js';
-import { blobs, conflicts, general, messages, network, token } from './texts.js';
+import { blobs, buckets, conflicts, general, messages, network, token } from './texts.js';
 import { receive } from './uploads.js';
 
 const VIEWS = [
-  ['', blobs.title, blobsView], ['conflicts', conflicts.title, conflictsView], ['network', network.title, networkView], ['messages', messages.title, messagesView],
+  ['', blobs.title, blobsView], ['buckets', buckets.title, bucketsView], ['conflicts', conflicts.title, conflictsView],
+  ['network', network.title, networkView], ['messages', messages.title, messagesView],
 ];
 
 const place = document.getElementById('page');
@@ -34,7 +36,7 @@ function go() {
   leave();
   place.replaceChildren();
   const known = isId(id ?? '') ? id : undefined;
-  const index = name === 'blob' ? 0 : Math.max(0, VIEWS.findIndex(([view]) => view === name));
+  const index = name === 'blob' ? Number(isOfKey(id ?? '')) : Math.max(0, VIEWS.findIndex(([view]) => view === name));
   links.forEach((link, at) => (at === index ? link.setAttribute('aria-current', 'page') : link.removeAttribute('aria-current')));
   document.title = `${VIEWS[index][1]} · Gossip CDN`;
   leave = name === 'blob' && known ? blobView(place, known) : VIEWS[index][2](place, known);
@@ -67,7 +69,7 @@ async function count() {
   if (document.hidden) return;
   try {
     const { conflicts: found } = await read('/status');
-    show(links[1], conflicts.title, found ? h('span', { className: 'badge' }, numeral(found)) : null);
+    show(links[2], conflicts.title, found ? h('span', { className: 'badge' }, numeral(found)) : null);
   } catch { /* The banner tells that the node does not answer. */ }
 }
 count();

@@ -2,7 +2,7 @@
 
 import { ask } from './api.js';
 import { h, show } from './dom.js';
-import { tame } from './format.js';
+import { called } from './format.js';
 import { why } from './notices.js';
 import { opening } from './share.js';
 import { blob as texts, general } from './texts.js';
@@ -26,7 +26,7 @@ export function preview(blob, among = false) {
     return target;
   };
   // Nothing runs in a picture, an SVG included.
-  if (kind === 'image') return shown('img', { className: 'preview', loading: among ? 'lazy' : 'eager', alt: tame(blob.file_name ?? blob.id) });
+  if (kind === 'image') return shown('img', { className: 'preview', loading: among ? 'lazy' : 'eager', alt: called(blob) });
   if (kind === 'audio') return shown('audio', { controls: true, preload });
   if (kind === 'video') return shown('video', { className: 'preview', controls: true, preload });
   if (kind === 'text' || ['json', 'xml', 'javascript', 'toml', 'yaml', 'x-sh'].includes(rest)) return text(source, blob.size);

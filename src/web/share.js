@@ -1,6 +1,6 @@
 // Links that open without a token: for other people, and for the elements of this page, which cannot send one.
 
-import { audience, read } from './api.js';
+import { audience, isGuarded, read } from './api.js';
 import { code as picture } from './code.js';
 import { copyButton, h, toast } from './dom.js';
 import { called, date } from './format.js';
@@ -12,25 +12,26 @@ const WEEK = 7 * 24 * 3600;
 const VISIT = 4 * 3600;
 
 const share = (id, seconds) => read(`/shares?blob=${id}&seconds=${seconds}`, { method: 'POST' });
+const idIn = (address) => new URL(address, location.href).pathname.match(/^\/blobs\/([^/]+)/)?.[1];
 const failed = (error) => toast(general.failed(why(error)));
 
 /** The address of a blob, `/blobs/ID` at any node, in a form that opens without a token. */
 export async function opening(address) {
-  if (audience !== 'private') return address;
-  const { url } = await share(new URL(address, location.href).pathname.split('/')[2], VISIT);
+  if (!isGuarded(idIn(address))) return address;
+  const { url } = await share(idIn(address), VISIT);
   return `${address}${address.includes('?') ? '&' : '?'}${url.split('?')[1]}`;
 }
 
-/** At a private node, signs a link to a blob when somebody follows it. */
+/** Signs a link to a private blob when somebody follows it. */
 export function signLinks() {
   const follow = (event) => {
     const link = event.target.closest('a[href*="/blobs/"]');
-    if (!link || event.button > 1) return;
+    if (!link || !idIn(link.href) || !isGuarded(idIn(link.href)) || event.button > 1) return;
     event.preventDefault();
     const target = event.button === 1 || event.ctrlKey || event.metaKey ? '_blank' : link.target;
     opening(link.href).then((href) => Object.assign(link.cloneNode(), { href, target }).click(), failed);
   };
-  if (audience === 'private') for (const kind of ['click', 'auxclick']) document.addEventListener(kind, follow);
+  if (audience) for (const kind of ['click', 'auxclick']) document.addEventListener(kind, follow);
 }
 
 /** A button that shares a blob for a week; null in an open network, where links do not end. */
@@ -42,7 +43,7 @@ function offer(blob, shared) {
   const dialog = h('dialog', { className: 'shared', 'aria-labelledby': 'shared', onclose: () => dialog.remove() },
     h('h2', { id: 'shared' }, texts.title(called(blob))),
     h('p', null, texts.until(date(shared.until))),
-    shared.private ? null : h('p', { className: 'warning' }, texts.notPrivate),
+    shared.private ? null : h('p', { className: 'warning' }, blob.bucket ? texts.notPrivateBucket : texts.notPrivate),
     h('code', { className: 'link', tabIndex: 0 }, shared.url),
     picture(blob, new URL(shared.url).search),
     h('div', { className: 'row end' }, h('button', { type: 'button', className: 'quiet', onclick: () => dialog.close() }, general.close), copyButton(shared.url, blobs.copyLink, '')));

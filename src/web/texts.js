@@ -33,7 +33,8 @@ export const share = {
   week: 'Share for a week', title: (name) => `Share ${name}`,
   until: (when) => `Anybody with this link can open it, without a token, until ${when}.`,
   notPrivate: 'The part before the question mark also opens after that, because this node was not started with --private.',
-  noCode: 'The plain link needs a token at this node. “Share for a week” shows a code that opens without one.',
+  notPrivateBucket: 'The part before the question mark also opens after that, because this bucket needs no token.',
+  noCode: 'The plain link may need a token at this node. “Share for a week” shows a code that opens without one.',
 };
 
 export const blobs = {
@@ -41,7 +42,7 @@ export const blobs = {
   drop: 'Drop files anywhere on this page',
   or: 'or paste one, or',
   choose: 'choose files',
-  folder: 'A folder cannot be dropped here. From a terminal: gossip-cdn put FOLDER',
+  folder: 'A folder cannot be dropped here. From a terminal: gossip-cdn put FOLDER --to BUCKET',
   release: 'Release to upload',
   lead: 'What you upload here can be downloaded from every node.',
   terminal: 'Or from a terminal:',
@@ -64,12 +65,23 @@ export const blobs = {
   search: 'Search', searchHint: 'A word of a name, or a whole id',
   sort: 'Sort by', newest: 'newest first', byName: 'name', byId: 'id',
   shown: (number, more) => `${plural(number, 'blob', 'blobs')} shown${more ? ', there are more' : ''}`,
-  none: 'Nothing is stored yet.', noneHint: 'Drop a file anywhere on this page to be the first.',
+  none: 'Nothing is stored yet outside buckets.', noneHint: 'Drop a file anywhere on this page to be the first.',
   notFound: (text) => `No blob has a name with a word that begins with “${text}”.`, notFoundHint: 'A whole id works too.',
   fresh: (number) => `${plural(number, 'change', 'changes')}: show`,
   conflict: 'conflict',
   select: (name) => `Select ${name}`, selectNone: 'Select none', copyLinks: 'Copy links',
   chosen: (number) => `${count(number)} selected`, removeAll: (number) => `Delete ${plural(number, 'blob', 'blobs')}?`, removeAllText: 'They are deleted on every node. You cannot undo this.',
+};
+
+export const buckets = {
+  title: 'Buckets',
+  lead: 'A bucket keeps files under their paths. Browsers, curl and S3 clients use it at every node.',
+  none: 'There is no bucket yet.', empty: 'This folder is empty.',
+  command: (to) => `gossip-cdn put FOLDER --to ${to} --node ${location.origin}`,
+  readers: 'Access', made: 'Made', folder: 'folder', zip: 'Download as a zip',
+  public: 'public', private: 'private', open: 'needs no token here',
+  publish: 'Make the bucket public', hide: 'Make the bucket private',
+  publishTitle: (name) => `Make ${name} public?`, publishText: 'Everybody can then read and list all files in this bucket, without a token.', publishYes: 'Make it public',
 };
 
 export const spread = {
@@ -83,7 +95,7 @@ export const spread = {
 };
 
 export const blob = {
-  back: 'All blobs',
+  back: 'All blobs', folder: 'Its folder',
   deleted: 'This blob was deleted.', deletedHint: 'A delete reaches every node and is permanent.',
   unknown: 'This node knows no such blob.', unknownHint: 'The blob may not have reached this node yet; this page shows it when it arrives.',
   preview: 'Preview', noPreview: 'There is no preview of this type; open or download it to look at it.',
@@ -103,7 +115,7 @@ export const conflicts = {
   title: 'Conflicts',
   lead: 'When two nodes write the same blob independently, all nodes pick the same winner and keep the other versions until the blob is written again.',
   none: 'No conflicts.', noneHint: 'No blob has concurrent versions.',
-  winner: 'winner', sibling: 'sibling', tombstone: 'deleted',
+  winner: 'winner', sibling: 'sibling', tombstone: 'deleted', settings: 'settings of the bucket',
   origin: 'Written by', when: 'Written', stamp: 'Stamp', clock: 'Vector clock', hash: 'BLAKE3',
   choose: 'Make this the winner', keep: 'Keep the winner', download: 'Download',
   chosen: 'Done: this version was written again and replaces all others on every node.',

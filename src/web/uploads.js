@@ -63,7 +63,7 @@ class Upload {
   constructor(file, old) {
     this.file = file;
     this.old = old;
-    this.name = tame(old?.file_name || file.name || 'file');
+    this.name = tame(old?.file_name || old?.key || file.name || 'file');
     this.bar = h('progress', { max: Math.max(1, file.size), value: 0, 'aria-label': texts.progress(this.name) });
     this.note = h('span', { className: 'soft note' }, texts.waiting);
     this.action = h('button', { type: 'button', className: 'quiet small', 'aria-label': texts.cancelOne(this.name) }, general.cancel);

@@ -139,7 +139,7 @@ fn who_is_elsewhere_reads_blobs_by_their_links_and_the_rest_with_the_token() {
     let bearer = ("authorization", "Bearer secret");
     let blob = bare.upload("a.txt", b"by its link");
     assert_eq!(bare.get_with(&blob, &[ELSEWHERE]).body, b"by its link");
-    for path in ["/", "/healthz", "/readyz", "/assets/page.css", &format!("{blob}/versions")] {
+    for path in ["/", "/healthz", "/readyz", "/-/assets/page.css", &format!("{blob}/versions")] {
         assert_eq!(bare.get_with(path, &[ELSEWHERE]).status, 200, "{path}");
     }
     for path in ["/blobs", "/status", "/members", "/network", "/messages", "/metrics", "/events"] {

@@ -8,7 +8,9 @@
 
 mod acme;
 mod bad_input;
+mod bucket_rights;
 mod cli;
+mod cli_buckets;
 mod cli_messages;
 mod closed;
 mod conditional;
@@ -26,6 +28,7 @@ mod faults;
 mod forget;
 mod gossip;
 mod identity;
+mod keys;
 mod lan;
 mod links;
 mod lists;
@@ -40,6 +43,7 @@ mod ranges;
 mod readers;
 mod replace;
 mod service;
+mod sites;
 mod strangers;
 mod tls;
 mod tokens;

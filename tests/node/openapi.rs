@@ -6,13 +6,17 @@ use crate::expected::GUID;
 use gossip_cdn_cluster::{Answer, Node, send};
 
 /// The public routes of http.md that are implemented.
-const ROUTES: [(&str, &str); 44] = [
+const ROUTES: [(&str, &str); 54] = [
+    ("delete", "/-/buckets/{bucket}"),
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
     ("delete", "/members/{id}"),
     ("delete", "/tokens/{id}"),
+    ("delete", "/{bucket}/{key}"),
     ("get", "/"),
-    ("get", "/assets/{name}"),
+    ("get", "/-/assets/{name}"),
+    ("get", "/-/buckets"),
+    ("get", "/-/buckets/{bucket}"),
     ("get", "/blobs"),
     ("get", "/blobs/{id}"),
     ("get", "/blobs/{id}/"),
@@ -32,10 +36,14 @@ const ROUTES: [(&str, &str); 44] = [
     ("get", "/readyz"),
     ("get", "/status"),
     ("get", "/tokens"),
+    ("get", "/{bucket}/{key}"),
     ("head", "/blobs/{id}"),
     ("head", "/blobs/{id}/{name}"),
+    ("head", "/{bucket}/{key}"),
     ("options", "/blobs/{id}"),
     ("options", "/blobs/{id}/{name}"),
+    ("options", "/{bucket}/{key}"),
+    ("patch", "/-/buckets/{bucket}"),
     ("post", "/blobs"),
     ("post", "/invitations"),
     ("post", "/key/backup"),
@@ -47,9 +55,11 @@ const ROUTES: [(&str, &str); 44] = [
     ("post", "/shares"),
     ("post", "/tokens"),
     ("put", "/"),
+    ("put", "/-/buckets/{bucket}"),
     ("put", "/blobs/{id}"),
     ("put", "/blobs/{id}/{name}"),
     ("put", "/messages/history/{id}"),
+    ("put", "/{bucket}/{key}"),
     ("put", "/{file_name}"),
 ];
 
@@ -92,6 +102,8 @@ fn everything_described_is_answered_by_its_route() {
         // A stream does not end unless it is refused.
         let query = if path.ends_with("/stream") { "?after=x" } else { "" };
         let filled = path.replace("{id}", GUID).replace("{file_name}", "a.txt").replace("{name}", "page.css") + query;
+        let filled = filled.replace("{bucket}", "assets").replace("{key}", "css/app.css");
+        node.put("/assets/css/app.css", b"x");
         assert!(!filled.contains('{'), "a parameter that this test does not know: {path}");
         if path == "/events" {
             // This stream cannot be refused. That it opens shows that its route answers.

@@ -36,10 +36,10 @@ fn the_page_may_run_its_own_modules_and_nothing_else() {
 fn every_file_that_the_page_names_is_there_and_of_its_type() {
     let node = Node::alone();
     let text = node.get("/").text();
-    let named: Vec<&str> = text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    let named: Vec<&str> = text.split("\"/-/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
     assert!(named.len() > 10, "{named:?}");
     for name in named {
-        let file = node.get(&format!("/assets/{name}"));
+        let file = node.get(&format!("/-/assets/{name}"));
         assert_eq!(file.status, 200, "{name}");
         let expected = match name.rsplit_once('.').unwrap().1 {
             "js" => "text/javascript; charset=utf-8",
@@ -47,10 +47,10 @@ fn every_file_that_the_page_names_is_there_and_of_its_type() {
             _ => "image/svg+xml",
         };
         assert_eq!(file.header("content-type"), expected, "{name}");
-        let again = node.get_with(&format!("/assets/{name}"), &[("if-none-match", file.header("etag"))]);
+        let again = node.get_with(&format!("/-/assets/{name}"), &[("if-none-match", file.header("etag"))]);
         assert_eq!(again.status, 304, "{name}");
     }
-    node.get("/assets/Cargo.toml").problem(404);
+    node.get("/-/assets/Cargo.toml").problem(404);
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn network<const N: usize>(flags: &[&str]) -> [Node; N] {
     nodes
 }
 
-fn token(node: &Node, flags: &[&str]) -> String {
+pub(crate) fn token(node: &Node, flags: &[&str]) -> String {
     run(node, &[&["token"], flags].concat()).trim().to_owned()
 }
 
@@ -39,12 +39,12 @@ fn pair(node: &Node) -> String {
 }
 
 /// The path and the query of a shared link.
-fn share(node: &Node, blob: &str, flags: &[&str]) -> String {
+pub(crate) fn share(node: &Node, blob: &str, flags: &[&str]) -> String {
     run(node, &[&["share", &node.url(blob)], flags].concat()).trim().strip_prefix(&node.server.url).unwrap().to_owned()
 }
 
 /// A request of a program on another machine. One that has a body sends ten bytes.
-fn ask(node: &Node, token: &str, method: &str, path: &str) -> Answer {
+pub(crate) fn ask(node: &Node, token: &str, method: &str, path: &str) -> Answer {
     let body = matches!(method, "PUT" | "POST").then_some(&b"0123456789"[..]);
     send(method, &node.url(path), &[ELSEWHERE, ("authorization", &format!("Bearer {token}"))], body)
 }
@@ -56,7 +56,7 @@ fn curl(arguments: &[&str]) -> String {
 }
 
 /// What a command that fails says.
-fn failure(node: &Node, command: &[&str]) -> String {
+pub(crate) fn failure(node: &Node, command: &[&str]) -> String {
     let output = Command::new(node_binary()).args(command).args(["--node", &node.server.url]).output().unwrap();
     assert!(!output.status.success(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
@@ -106,11 +106,11 @@ fn every_route_needs_its_right() {
     for (path, item) in node.get("/openapi.json").json()["paths"].as_object().unwrap() {
         for method in ["GET", "PUT", "POST", "DELETE"].into_iter().filter(|method| item.get(method.to_lowercase()).is_some()) {
             let needed = match (method, path.as_str()) {
-                ("GET", "/" | "/assets/{name}" | "/healthz" | "/readyz" | "/openapi.json") => continue,
+                ("GET", "/" | "/-/assets/{name}" | "/healthz" | "/readyz" | "/openapi.json") => continue,
                 ("GET", "/tokens") | ("PUT", "/messages/history/{id}") => "admin",
                 ("GET", _) | ("POST", "/shares") => "read",
                 ("PUT", _) | ("POST", "/blobs" | "/messages") => "write",
-                ("DELETE", "/blobs/{id}" | "/blobs/{id}/{name}") => "delete",
+                ("DELETE", "/blobs/{id}" | "/blobs/{id}/{name}" | "/{bucket}/{key}" | "/-/buckets/{bucket}") => "delete",
                 _ => "admin",
             };
             let path = path.replace("{id}", crate::expected::GUID).replace(['{', '}'], "");

@@ -17,7 +17,7 @@ fn openapi_lists_exactly_the_routes() {
         let answer = match (item.get("post").is_some(), path.as_str()) {
             (true, _) => bootstrap.post(path, "application/json", "{}"),
             (false, "/events") => bootstrap.head(path),
-            (false, "/assets/{name}") => bootstrap.get("/assets/page.css"),
+            (false, "/-/assets/{name}") => bootstrap.get("/-/assets/page.css"),
             (false, _) => bootstrap.get(path),
         };
         assert!(answer.status != 404 && answer.status != 405, "{path} is listed and not there");
@@ -28,7 +28,7 @@ fn openapi_lists_exactly_the_routes() {
         "get /members",
         "get /network",
         "get /events",
-        "get /assets/{name}",
+        "get /-/assets/{name}",
         "get /",
         "get /healthz",
         "get /readyz",
@@ -52,8 +52,8 @@ fn the_page_is_useful_without_its_script_and_under_a_strict_policy() {
     assert_eq!((page.header("x-content-type-options"), page.header("referrer-policy")), ("nosniff", "same-origin"));
     assert!(page.text.contains(&Node::new(1).address()) && page.text.contains("&lt;b&gt;"));
     assert!(!page.text.contains("style=") && !page.text.contains("<b>"), "{}", page.text);
-    for name in page.text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()) {
-        assert_eq!(bootstrap.get(&format!("/assets/{name}")).status, 200, "{name}");
+    for name in page.text.split("\"/-/assets/").skip(1).filter_map(|rest| rest.split('"').next()) {
+        assert_eq!(bootstrap.get(&format!("/-/assets/{name}")).status, 200, "{name}");
     }
 }
 

@@ -10,13 +10,13 @@ use tempfile::TempDir;
 use crate::browser::{Browser, Glass};
 
 /// The rules, as `npm ci` in `tests/page` installs them. `tests/run` calls it.
-fn rules() -> String {
+pub fn rules() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("node_modules/axe-core/axe.min.js");
     std::fs::read_to_string(&path).unwrap_or_else(|fault| panic!("{}: {fault}; run tests/run, or npm ci in tests/page", path.display()))
 }
 
 /// The violations on the page that is shown, as text.
-fn violations(browser: &Browser, rules: &str) -> Vec<String> {
+pub fn violations(browser: &Browser, rules: &str) -> Vec<String> {
     browser.js(rules, vec![]);
     let script = "const done = arguments[arguments.length - 1]; axe.run(document, { resultTypes: ['violations'] }).then((found) => done(found.violations), (fault) => done([{ id: String(fault), nodes: [] }]));";
     let found = browser.js_later(script);
@@ -113,7 +113,7 @@ fn everything_is_reached_by_the_keyboard_and_every_view_is_announced() {
             browser.js("const on = document.activeElement; return (on.labels?.[0] ?? on).innerText || on.id || on.tagName", vec![]);
         reached.push(focused.as_str().unwrap().trim().to_owned());
     }
-    for wanted in ["Skip to the content", "Blobs", "Conflicts", "Network", "Messages", "choose files"] {
+    for wanted in ["Skip to the content", "Blobs", "Buckets", "Conflicts", "Network", "Messages", "choose files"] {
         assert!(reached.iter().any(|reached| reached.starts_with(wanted)), "{wanted} is not among {reached:?}");
     }
     browser.press("Network");

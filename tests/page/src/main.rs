@@ -13,6 +13,7 @@
 mod access;
 mod blobs;
 mod browser;
+mod buckets;
 mod conflicts;
 mod hostile;
 mod messages;

@@ -96,7 +96,7 @@ fn a_lag_told_a_round_ago_says_when_and_midnight_is_the_hour_zero() {
     browser.says("h1", "Network");
     let told = browser.js_later(
         "const done = arguments[arguments.length - 1]; (async () => { \
-         const { compare, showMembers } = await import('/assets/members.js'); const { clock } = await import('/assets/format.js'); \
+         const { compare, showMembers } = await import('/-/assets/members.js'); const { clock } = await import('/-/assets/format.js'); \
          const before = (seconds) => new Date(Date.now() - seconds * 1000).toISOString(); \
          const member = (id, seconds) => ({ id, address: `http://${id}:1`, state: 'alive', incarnation: 1, root: 'r', records: 1, wanted: 2, messages: 0, history: null, reported: before(seconds) }); \
          const members = [member('now', 0), member('late', 30)]; const place = document.createElement('div'); \

@@ -1,0 +1,105 @@
+//! `put --to`: uploads into a folder of a bucket.
+//!
+//! 1. A file's key is its path below the folder that the user named.
+//! 2. A file is sent unless its key has the same size and hash. Nothing is deleted.
+//! 3. The first fault ends the command. Running it again continues with what is missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::Value;
+use tokio::task::spawn_blocking;
+
+use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
+use crate::cli::Outcome;
+use crate::cli::bucket::{self, KeyRef};
+use crate::cli::client::Client;
+use crate::cli::fault::{CommandFault, Tally};
+use crate::cli::screen::{Screen, entries, printable, text_of};
+use crate::http::keys::escaped;
+
+/// The size and the BLAKE3 of the files that a bucket has already, by their paths in the folder.
+type Present = BTreeMap<String, (u64, String)>;
+
+/// The files of one command, and where they go.
+pub(super) struct FolderUpload<'a> {
+    pub(super) to: &'a KeyRef,
+    pub(super) sources: Vec<UploadSource>,
+    /// The user named one file, and gets its link instead of the folder's.
+    pub(super) is_one_file: bool,
+    /// The bucket becomes public when all files are there.
+    pub(super) publishes: bool,
+}
+
+impl FolderUpload<'_> {
+    pub(super) async fn run(&self, screen: &Screen, client: &Client, order: &UploadOrder) -> Outcome {
+        let (paths, name) = (self.paths()?, &self.to.bucket);
+        let mut bucket = bucket::make(client, name).await?;
+        // Only an upload tells how many copies there are.
+        let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
+        let present = present.inspect_err(|fault| screen.note(&format!("all files are sent, because the node gives no list: {fault}")));
+        let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
+        screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
+        if self.publishes && bucket["public"] == false {
+            bucket = bucket::set_public(client, name, true).await?;
+        }
+        let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
+        screen.line(&(text_of(&bucket, "url") + &escaped(&key)))?;
+        if bucket["needs_token"] == true {
+            screen.note(&format!("the bucket is private; `gossip-cdn bucket public {name}` lets everybody read all of it"));
+        }
+        Ok(Tally::default())
+    }
+
+    /// The paths of the files in the folder. Each file needs one of its own.
+    fn paths(&self) -> Result<BTreeSet<&str>, CommandFault> {
+        let mut paths = BTreeSet::new();
+        for source in &self.sources {
+            let path =
+                source.below.as_deref().ok_or_else(|| CommandFault::Usage("standard input needs a --name to go into a bucket".into()))?;
+            if !paths.insert(path) {
+                return Err(CommandFault::Usage(format!("two files would become {}: upload them to different folders", printable(path))));
+            }
+        }
+        Ok(paths)
+    }
+
+    async fn present(&self, client: &Client, paths: &BTreeSet<&str>) -> Result<Present, CommandFault> {
+        let (mut pages, prefix, mut present) = (self.to.pages(!self.is_one_file), self.to.prefix(), Present::new());
+        let read = |object: &Value| {
+            let path = object["key"].as_str()?.strip_prefix(&prefix).filter(|path| paths.contains(path))?;
+            Some((path.to_owned(), (object["size"].as_u64()?, text_of(object, "blake3"))))
+        };
+        while let Some(page) = pages.next(client).await? {
+            present.extend(entries(&page, "objects").filter_map(read));
+        }
+        Ok(present)
+    }
+
+    /// Uploads the files that differ, and returns their number.
+    async fn send(&self, screen: &Screen, client: &Client, order: &UploadOrder, present: &Present) -> Result<usize, CommandFault> {
+        let bar = screen.bar("all files", Some(self.sources.iter().filter_map(|source| source.size).sum()));
+        let one = async |source: &UploadSource| {
+            let differs = !is_present(source, present).await;
+            if differs && let Some(fault) = upload_one(screen, client, order, Ok(source.clone())).await?.stored.lacks_copies(order) {
+                return Err(fault);
+            }
+            bar.inc(source.size.unwrap_or_default());
+            Ok(usize::from(differs))
+        };
+        let uploads = stream::iter(&self.sources).map(&one).buffer_unordered(AT_ONCE);
+        let sent = uploads.try_fold(0, async |sum, sent| Ok(sum + sent)).await;
+        bar.finish_and_clear();
+        sent
+    }
+}
+
+/// Whether the bucket has this file already. If the file cannot be read, its upload reports that.
+async fn is_present(source: &UploadSource, present: &Present) -> bool {
+    let there = source.below.as_ref().and_then(|below| present.get(below)).filter(|(size, _)| *size == source.size.unwrap_or_default());
+    // A pipe can be read only once.
+    let Some(((_, hash), path)) = there.zip(source.path.clone().filter(|path| path.is_file())) else { return false };
+    let hashing = spawn_blocking(move || blake3::Hasher::new().update_reader(File::open(path)?).map(|hasher| hasher.finalize()));
+    matches!(hashing.await, Ok(Ok(found)) if found.to_hex().as_str() == hash)
+}

@@ -1,0 +1,43 @@
+//! `--host`: the names of this node, and those of buckets.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use gossip_cdn_protocol::member::is_base_url;
+use gossip_cdn_protocol::object::{BadObject, is_bucket_name};
+
+use super::{ConfigError, NodeConfig};
+use crate::peers::host_of;
+
+/// Sorts the values into the node's names and the buckets by their names. Requests may use a name with any port.
+pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String, String>), ConfigError> {
+    let (mut hosts, mut sites) = (Vec::new(), BTreeMap::new());
+    for value in values {
+        let refuse = |why: &str| Err(ConfigError(format!("--host {value}: {why}")));
+        if value.contains([':', '/']) {
+            return refuse("give only the name, such as files.example.org, without a port or a path");
+        }
+        match value.split_once('=') {
+            None => hosts.push(value),
+            Some((_, bucket)) if !is_bucket_name(bucket) => return refuse(&BadObject::Bucket.to_string()),
+            Some((name, _)) if !is_base_url(&format!("http://{name}")) => return refuse("write NAME=BUCKET, such as www.example.org=site"),
+            Some((name, _)) if sites.contains_key(&normal(name)) => return refuse("this name has a bucket already"),
+            Some((name, bucket)) => drop(sites.insert(normal(name), bucket.to_owned())),
+        }
+    }
+    Ok((hosts, sites))
+}
+
+/// Refuses to give a bucket a name under which clients or other nodes expect the node.
+pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
+    let addressed = config.advertise.iter().chain(&config.public_url).filter_map(|url| host_of(url));
+    let own: Vec<_> = addressed.chain(config.hosts.clone()).map(|name| normal(&name)).collect();
+    match config.sites.keys().find(|name| own.contains(name) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok()) {
+        Some(name) => Err(ConfigError(format!("--host: {name} is a name of the node itself; give the bucket another one"))),
+        None => Ok(()),
+    }
+}
+
+fn normal(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}

@@ -1,0 +1,187 @@
+//! The buckets of this node's owner in JSON: lists of buckets and of keys, and their settings.
+
+use actix_web::web::{Data, Path, Query};
+use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
+use gossip_cdn_shell::map::rfc3339;
+use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_store::{KeyQuery, ListedObject};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Context;
+use super::auth::{MayDelete, MayRead, MayWrite};
+use super::described::written;
+use super::errors::Fault;
+use super::keys::{bucket_name, path_of};
+use super::links::origin_of;
+use super::list::page_limit;
+use crate::buckets::Bucket;
+
+const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
+
+/// Which names to list.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(super) struct NamesQuery {
+    /// Only names that begin with this.
+    prefix: String,
+    /// For keys: those that have this text after the prefix are listed as one folder. Usually a slash.
+    delimiter: String,
+    /// The `next` of the page before.
+    after: String,
+    /// Entries, 1 to 1000; 100 by default.
+    limit: Option<usize>,
+}
+
+/// The new settings of a bucket.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct BucketChange {
+    /// Whether everybody may read and list it.
+    public: bool,
+}
+
+/// A bucket.
+#[derive(Debug, Serialize, ToSchema)]
+struct BucketShown {
+    /// Its name.
+    name: String,
+    /// Its link at this node, which ends in a slash.
+    url: String,
+    /// When it was made.
+    created: String,
+    /// Whether it was made public.
+    public: bool,
+    /// Whether its readers need a token at this node.
+    needs_token: bool,
+}
+
+/// A page of buckets.
+#[derive(Debug, Serialize, ToSchema)]
+struct BucketsShown {
+    /// The buckets, by name.
+    buckets: Vec<BucketShown>,
+    /// The `after` of the next page; null at the end.
+    next: Option<String>,
+}
+
+/// A page of keys.
+#[derive(Debug, Serialize, ToSchema)]
+struct KeysShown {
+    /// Their bucket.
+    bucket: BucketShown,
+    /// The folders, each with the prefix and the delimiter.
+    folders: Vec<String>,
+    /// The objects, in the order of the bytes of their keys.
+    objects: Vec<ObjectShown>,
+    /// The `after` of the next page; null at the end.
+    next: Option<String>,
+}
+
+/// An object in a list.
+#[derive(Debug, Serialize, ToSchema)]
+struct ObjectShown {
+    /// Its GUID.
+    id: String,
+    /// Its whole key.
+    key: String,
+    /// Bytes.
+    size: u64,
+    /// BLAKE3 of the bytes, in hexadecimal.
+    blake3: String,
+    /// When its winner was written.
+    created: String,
+}
+
+/// Lists the buckets.
+#[utoipa::path(tag = "buckets", params(NamesQuery), responses((status = 200, description = "A page of buckets", body = BucketsShown)))]
+#[get("/-/buckets")]
+pub(super) async fn list_buckets(request: HttpRequest, query: Query<NamesQuery>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let limit = page_limit(query.limit)?;
+    let found = context.buckets.list(&query.prefix, &query.after, limit + 1).map_err(Fault::from)?;
+    let next = (found.len() > limit).then(|| found[limit - 1].name.clone());
+    let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &context, bucket)).collect();
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(BucketsShown { buckets, next }))
+}
+
+/// Lists the keys of a bucket.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NamesQuery),
+    responses((status = 200, description = "A page of keys", body = KeysShown),
+        (status = 404, description = "Unknown", content_type = "application/problem+json")))]
+#[get("/-/buckets/{bucket}")]
+pub(super) async fn list_keys(
+    request: HttpRequest,
+    name: Path<String>,
+    query: Query<NamesQuery>,
+    context: Data<Context>,
+) -> Result<HttpResponse, Problem> {
+    let bucket = find(&request, &context, bucket_name(&name)?)?;
+    let NamesQuery { prefix, delimiter, after, limit } = &*query;
+    let page = context.buckets.keys(&name, KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? }).map_err(Fault::from)?;
+    let object = |ListedObject { key, stamp, hash, size, .. }| {
+        let (id, created) = (context.buckets.id(&name, &key).to_string(), written(stamp, (context.wall)()));
+        ObjectShown { id, key, size, blake3: hash.to_string(), created }
+    };
+    let objects = page.objects.into_iter().map(object).collect();
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(KeysShown { bucket, folders: page.folders, objects, next: page.next }))
+}
+
+/// Makes a private bucket.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
+    responses((status = 201, description = "Made", body = BucketShown),
+        (status = 200, description = "It was there, and stays as it is", body = BucketShown)))]
+#[put("/-/buckets/{bucket}")]
+pub(super) async fn make_bucket(
+    _may: MayWrite,
+    request: HttpRequest,
+    name: Path<String>,
+    context: Data<Context>,
+) -> Result<HttpResponse, Problem> {
+    let is_new = context.buckets.make(bucket_name(&name)?).await.map_err(Fault::from)?;
+    Ok(if is_new { HttpResponse::Created() } else { HttpResponse::Ok() }.json(find(&request, &context, &name)?))
+}
+
+/// Makes a bucket public or private.
+///
+/// This needs the read right as well as the write right, because the client could read the bucket afterwards.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
+    responses((status = 200, description = "Changed", body = BucketShown),
+        (status = 404, description = "Unknown", content_type = "application/problem+json")))]
+#[patch("/-/buckets/{bucket}")]
+pub(super) async fn change_bucket(
+    _may_write: MayWrite,
+    _may_read: MayRead,
+    request: HttpRequest,
+    name: Path<String>,
+    change: Query<BucketChange>,
+    context: Data<Context>,
+) -> Result<HttpResponse, Problem> {
+    context.buckets.set_public(bucket_name(&name)?, change.public).await.map_err(Fault::from)?;
+    Ok(HttpResponse::Ok().json(find(&request, &context, &name)?))
+}
+
+/// Removes an empty bucket.
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
+    responses((status = 204, description = "Removed"),
+        (status = 404, description = "Unknown", content_type = "application/problem+json"),
+        (status = 409, description = "It has objects", content_type = "application/problem+json")))]
+#[delete("/-/buckets/{bucket}")]
+pub(super) async fn remove_bucket(_may: MayDelete, name: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    context.buckets.remove(bucket_name(&name)?).await.map_err(Fault::from)?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+fn find(request: &HttpRequest, context: &Context, name: &str) -> Result<BucketShown, Fault> {
+    Ok(shown(request, context, context.buckets.bucket(name)?.ok_or(Fault::UnknownBucket)?))
+}
+
+fn shown(request: &HttpRequest, context: &Context, bucket: Bucket) -> BucketShown {
+    BucketShown {
+        url: origin_of(request, &context.settings) + &path_of(&bucket.name, ""),
+        created: rfc3339(bucket.created),
+        public: bucket.is_public,
+        needs_token: !bucket.is_public && !context.settings.is_read_freely(),
+        name: bucket.name,
+    }
+}

@@ -1,0 +1,134 @@
+//! The routes of keys. An object is a blob, so they lead to the uploads, downloads and deletes of blobs.
+
+use actix_web::guard::{self, GuardContext};
+use actix_web::http::header::HeaderMap;
+use actix_web::web::{self, Data, Payload, Query, ReqData};
+use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::io::WriteFault;
+use gossip_cdn_protocol::object::{BadObject, Object, is_kept_header};
+use gossip_cdn_shell::problem::Problem;
+
+use super::Context;
+use super::auth::{MayDelete, MayWrite};
+use super::body::Body;
+use super::described::Described;
+use super::download::{self, DownloadQuery};
+use super::errors::{Fault, refuse_upload};
+use super::keys::{KeyPath, is_folder};
+use super::site::{self, FolderQuery};
+use super::stage::Stage;
+use super::upload::{self, UploadQuery};
+
+/// The path of these routes in the OpenAPI description.
+pub(super) const KEYED: &str = "/{bucket}/{key}";
+
+/// The parts of that path.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+#[expect(dead_code, reason = "it only describes the path, which `KeyPath` reads")]
+struct KeyParams {
+    /// The bucket's name. Write `-/buckets/NAME` if a route has that name, and `~OWNER/NAME` for a public bucket of
+    /// another owner.
+    bucket: String,
+    /// The key, with its slashes.
+    key: String,
+}
+
+fn names_a_key(request: &GuardContext<'_>) -> bool {
+    request.req_data().contains::<KeyPath>()
+}
+
+/// Downloads an object, or shows a folder: its `index.html`, or else a list.
+#[utoipa::path(tag = "buckets", params(KeyParams, DownloadQuery, FolderQuery),
+    responses((status = 200, description = "The payload; the Blob header has its GUID. Ranges and conditions work as for blobs", body = Vec<u8>, content_type = "*/*"),
+        (status = 302, description = "This is a folder, and its path ends in a slash"),
+        (status = 404, description = "A problem, or the bucket's 404.html"),
+        (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+#[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
+pub(super) async fn read_object(request: HttpRequest, path: ReqData<KeyPath>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    read(request, path, context).await
+}
+
+/// The same for `/BUCKET` without a slash.
+pub(super) fn read_bucket() -> Route {
+    web::route().guard(guard::Any(guard::Get()).or(guard::Head())).guard(guard::fn_guard(names_a_key)).to(read)
+}
+
+async fn read(request: HttpRequest, path: ReqData<KeyPath>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    site::answer(&request, &context, &path, Stage::Sandbox).await.map_err(download::shared)
+}
+
+/// Lets scripts of other origins send conditional requests and ranges.
+#[utoipa::path(tag = "buckets", params(KeyParams),
+    responses((status = 204, description = "The requests that pages of other origins may send")))]
+#[options("/{bucket}/{key:.*}", guard = "names_a_key")]
+pub(super) async fn preflight_object() -> HttpResponse {
+    download::allowed()
+}
+
+/// Creates or replaces an object. The first one makes the bucket.
+///
+/// The object keeps Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires for its readers.
+#[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = 201, description = "Created", body = Described),
+        (status = 200, description = "Replaced", body = Described),
+        (status = 202, description = "Stored here, on fewer nodes than asked for", body = Described),
+        (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
+#[put("/{bucket}/{key:.*}", guard = "names_a_key")]
+pub(super) async fn put_object(
+    _may: MayWrite,
+    request: HttpRequest,
+    path: ReqData<KeyPath>,
+    query: Query<UploadQuery>,
+    payload: Payload,
+    context: Data<Context>,
+) -> HttpResponse {
+    let body = Body::new(payload, context.settings.patience);
+    let answer = async {
+        let (object, blob) = (object(&path, request.headers())?, own(&context, &path)?);
+        upload::keyed(&request, &context, &query, body.clone(), blob, object).await
+    };
+    answer.await.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+}
+
+/// Deletes an object.
+#[utoipa::path(tag = "buckets", params(KeyParams),
+    responses((status = 204, description = "Deleted; the Version header names the tombstone"),
+        (status = 404, description = "Unknown", content_type = "application/problem+json"),
+        (status = 410, description = "Deleted already", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
+#[delete("/{bucket}/{key:.*}", guard = "names_a_key")]
+pub(super) async fn delete_object(
+    _may: MayDelete,
+    request: HttpRequest,
+    path: ReqData<KeyPath>,
+    context: Data<Context>,
+) -> Result<HttpResponse, Problem> {
+    if path.key.is_empty() {
+        return Err(Fault::Bad("no-key", format!("This path has no key. DELETE /-/buckets/{} removes the bucket.", path.bucket)).into());
+    }
+    let answer = super::delete::remove(&request, &context, &own(&context, &path)?.to_string(), None).await;
+    answer.map_err(|problem| if problem.kind() == "unknown-blob" { Fault::UnknownKey.into() } else { problem })
+}
+
+/// The GUID of a key that this node may change.
+fn own(context: &Context, path: &KeyPath) -> Result<BlobId, Fault> {
+    let other = Fault::OtherOwner("This bucket belongs to another owner, and only that owner's nodes can change it.");
+    if path.owner == context.buckets.owner { Ok(path.id()) } else { Err(other) }
+}
+
+/// The object that an upload describes.
+fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Fault> {
+    if is_folder(&path.key) {
+        return Err(Fault::Bad("no-key", "This is the path of a folder: add the name of the file.".to_owned()));
+    }
+    let mut object = Object::new(&path.bucket, &path.key);
+    for name in headers.keys().filter(|name| is_kept_header(name.as_str())) {
+        let lines: Result<Vec<_>, _> = headers.get_all(name).map(|line| str::from_utf8(line.as_bytes())).collect();
+        object.headers.insert(name.to_string(), lines.map_err(|_| WriteFault::Object(BadObject::Header))?.join(", "));
+    }
+    object.validate().map_err(WriteFault::Object)?;
+    Ok(object)
+}

@@ -1,0 +1,99 @@
+//! A bucket as a web site: what a read of a path gets.
+//!
+//! 1. A key gets its object. If it has none, but a folder has its name, the client is sent there.
+//! 2. A folder gets its `index.html`, or else a list. With `?zip` it gets an archive.
+//! 3. Everything else gets the bucket's `404.html`, or else a problem.
+
+mod hosts;
+mod listing;
+mod zip;
+
+use actix_web::http::header;
+use actix_web::web::{Data, Query};
+use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_protocol::VersionId;
+use gossip_cdn_store::KeyQuery;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+pub use self::hosts::serve_sites;
+pub(super) use self::zip::Zips;
+use super::Context;
+use super::download::{self, DownloadQuery, is_set};
+use super::errors::Fault;
+use super::keys::{KeyPath, base_name, is_folder};
+use super::stage::Stage;
+
+/// The query of a folder.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct FolderQuery {
+    /// For a folder: get all files in it and below it as one archive.
+    zip: Option<String>,
+    /// For the list of a folder: continue after this key.
+    after: Option<String>,
+}
+
+/// Answers a `GET` or `HEAD` of a client that may read the bucket.
+pub(super) async fn answer(request: &HttpRequest, context: &Data<Context>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Fault> {
+    let found = if is_folder(&path.key) { folder(request, context, path, stage).await } else { file(request, context, path, stage).await };
+    let Err(fault @ (Fault::Unknown | Fault::Deleted(_))) = found else { return found };
+    if let Some(page) = download::as_not_found(request, context, path.with_key("404.html".to_owned()).id(), stage).await? {
+        return Ok(page);
+    }
+    if !has_folder(context, &path.with_key(String::new()))? {
+        return Err(Fault::UnknownPath);
+    }
+    Err(if matches!(fault, Fault::Unknown) { Fault::UnknownKey } else { fault })
+}
+
+async fn file(request: &HttpRequest, context: &Context, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Fault> {
+    if !has_object(context, path)? && has_folder(context, &path.with_key(format!("{}/", path.key)))? {
+        return Ok(add_slash(request));
+    }
+    let mut query: DownloadQuery = query_of(request);
+    // Pages write `app.css?version=2` to get past caches.
+    query.version = query.version.filter(|version| version.parse::<VersionId>().is_ok());
+    download::serve(request, context, path.id(), None, &query, stage).await
+}
+
+async fn folder(request: &HttpRequest, context: &Data<Context>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Fault> {
+    let (FolderQuery { zip, after }, index) = (query_of(request), path.with_key(format!("{}index.html", path.key)));
+    if !has_folder(context, path)? {
+        Err(Fault::Unknown)
+    } else if path.key.is_empty() && !request.path().ends_with('/') {
+        Ok(add_slash(request))
+    } else if zip.as_deref().is_some_and(is_set) {
+        zip::answer(request, context, path)
+    } else if has_object(context, &index)? {
+        file(request, context, &index, stage).await
+    } else {
+        listing::answer(context, path, &after.unwrap_or_default())
+    }
+}
+
+/// A query that the node cannot read counts as empty, because it may be meant for a page's script.
+fn query_of<T: DeserializeOwned + Default>(request: &HttpRequest) -> T {
+    Query::from_query(request.query_string()).map(Query::into_inner).unwrap_or_default()
+}
+
+fn has_object(context: &Context, path: &KeyPath) -> Result<bool, Fault> {
+    Ok(context.buckets.of(path.owner).object(&path.bucket, &path.key)?.is_some())
+}
+
+fn has_folder(context: &Context, path: &KeyPath) -> Result<bool, Fault> {
+    let buckets = context.buckets.of(path.owner);
+    if path.key.is_empty() {
+        return Ok(buckets.bucket(&path.bucket)?.is_some());
+    }
+    Ok(!buckets.keys(&path.bucket, KeyQuery { prefix: &path.key, limit: 1, ..KeyQuery::default() })?.objects.is_empty())
+}
+
+/// Sends the client to the folder. The address is relative, so no path such as `//example.org` leads to another host.
+fn add_slash(request: &HttpRequest) -> HttpResponse {
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    HttpResponse::Found()
+        .insert_header((header::LOCATION, format!("./{}/{query}", base_name(request.path()))))
+        .insert_header((header::CACHE_CONTROL, "no-cache"))
+        .finish()
+}

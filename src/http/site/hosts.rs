@@ -1,0 +1,49 @@
+//! Buckets with host names of their own (`--host NAME=BUCKET`).
+//!
+//! The scripts of such a bucket run, and can send any request to that name. So no such request reaches an API of the
+//! node.
+
+use actix_web::body::{EitherBody, MessageBody};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::Method;
+use actix_web::middleware::Next;
+use actix_web::web::Data;
+use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_shell::guard;
+use gossip_cdn_shell::problem::Problem;
+
+use crate::http::errors::Fault;
+use crate::http::keys::KeyPath;
+use crate::http::stage::Stage;
+use crate::http::{Context, auth, download, page};
+
+/// Middleware, outside those of all APIs: answers every request to the name of a bucket.
+pub async fn serve_sites<B: MessageBody + 'static>(
+    request: ServiceRequest,
+    next: Next<B>,
+) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
+    let context = request.app_data::<Data<Context>>().filter(|context| !context.settings.sites.is_empty());
+    let site = context.and_then(|context| Some((context, context.settings.sites.get(&guard::host_name(request.head())?)?)));
+    let Some((context, bucket)) = site else { return Ok(next.call(request).await?.map_into_left_body()) };
+    // The box keeps the future of all other requests small.
+    let answer = Box::pin(answer(request.request(), context, bucket)).await.unwrap_or_else(HttpResponse::from_error);
+    Ok(request.into_response(answer).map_into_right_body())
+}
+
+async fn answer(request: &HttpRequest, context: &Data<Context>, bucket: &str) -> Result<HttpResponse, Problem> {
+    match *request.method() {
+        Method::GET | Method::HEAD => {}
+        Method::OPTIONS => return Ok(download::allowed()),
+        _ => return Err(Fault::OnlyRead.into()),
+    }
+    // Lists and problems need their style.
+    if let Some(name) = request.path().strip_prefix("/-/assets/") {
+        return page::ASSETS.answer(request, name);
+    }
+    let path = KeyPath::new(context.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
+    let reach = auth::admit(request, context, Some(&path)).await?;
+    let answer = super::answer(request, context, &path, Stage::Site).await;
+    let mut answer = answer.map_err(download::shared).unwrap_or_else(HttpResponse::from_error);
+    reach.confine(answer.headers_mut());
+    Ok(answer)
+}

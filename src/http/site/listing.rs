@@ -1,0 +1,40 @@
+//! The list of a folder in HTML. Its links are relative, so it is the same under every path and name of its bucket.
+
+use actix_web::HttpResponse;
+use gossip_cdn_shell::page::{Page, Size, Text};
+use gossip_cdn_store::{KeyQuery, ListedObject};
+
+use crate::http::Context;
+use crate::http::described::written;
+use crate::http::errors::Fault;
+use crate::http::keys::{KeyPath, escaped};
+use crate::http::page::ASSETS;
+
+/// Most entries of one page.
+const LIMIT: usize = 1000;
+
+/// The page of a folder's list that follows the key `after`.
+pub(super) fn answer(context: &Context, path: &KeyPath, after: &str) -> Result<HttpResponse, Fault> {
+    let page = context.store.objects(path.owner, &path.bucket, KeyQuery { prefix: &path.key, delimiter: "/", after, limit: LIMIT })?;
+    let entry = |key: &str, facts: &str| {
+        let name = key.strip_prefix(&path.key).unwrap_or(key);
+        format!("<li><a href=\"./{}\">{}</a><span class=\"soft\">{facts}</span></li>\n", escaped(name), Text(name))
+    };
+    let file = |object: &ListedObject| {
+        let time = written(object.stamp, (context.wall)());
+        entry(&object.key, &format!("{} · <time datetime=\"{time}\">{time:.10}</time>", Size(object.size)))
+    };
+    // Some S3 clients mark a folder with an empty object of its name.
+    let files = page.objects.iter().filter(|object| object.key != path.key).map(file);
+    let entries: String = page.folders.iter().map(|folder| entry(folder, "")).chain(files).collect();
+    let list = if entries.is_empty() { "<p class=\"soft\">This folder is empty.</p>".to_owned() } else { format!("<ul>\n{entries}</ul>") };
+    let up = if path.key.is_empty() { "" } else { "<a href=\"../\">Parent folder</a> · " };
+    let more = page.next.map(|next| format!("<p><a rel=\"next\" href=\"?after={}\">Next page</a></p>", escaped(&next))).unwrap_or_default();
+    let title = format!("{}/{}", path.bucket, path.key);
+    let body = format!(
+        "<h1>{}</h1><p class=\"lead\">{up}<a rel=\"nofollow\" href=\"?zip\">Download as a zip</a></p>\
+         <section class=\"card\">{list}</section>{more}",
+        Text(&title)
+    );
+    Ok(Page { title: &title, whose: "", script: None, body: &body, foot: "" }.respond(ASSETS, HttpResponse::Ok()))
+}

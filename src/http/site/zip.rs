@@ -1,0 +1,123 @@
+//! A folder as a zip archive, without compression. The node writes it while the client reads it.
+//!
+//! 1. Memory grows with the number of files, because their names come again at the end, and not with their sizes.
+//! 2. If a payload cannot be read, the connection closes before that end. So no program takes a part for the whole.
+//! 3. Each file is one whole version. A file that is deleted before its turn is left out.
+
+use std::cell::RefCell;
+use std::future::ready;
+use std::io::{self, Write};
+use std::pin::pin;
+use std::sync::Arc;
+
+use actix_web::http::{Method, header};
+use actix_web::web::{Bytes, Data};
+use actix_web::{HttpRequest, HttpResponse};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_store::{KeyQuery, ListedObject};
+use rawzip::ZipArchiveWriter;
+use rawzip::time::UtcDateTime;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::http::disposition::content_disposition;
+use crate::http::errors::Fault;
+use crate::http::keys::{KeyPath, base_name, is_folder};
+use crate::http::{Context, download};
+
+/// Most files of one archive.
+const MAX_FILES: usize = 10_000;
+/// Most archives that a node writes at once. A guess.
+const MAX_RUNNING: usize = 16;
+const MEDIA_TYPE: &str = "application/zip";
+
+/// The places for archives that are being written.
+#[derive(Clone)]
+pub(in crate::http) struct Zips(Arc<Semaphore>);
+
+impl Default for Zips {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_RUNNING)))
+    }
+}
+
+/// Answers with all files in a folder and below it.
+pub(super) fn answer(request: &HttpRequest, context: &Data<Context>, folder: &KeyPath) -> Result<HttpResponse, Fault> {
+    let place = Arc::clone(&context.zips.0).try_acquire_owned().map_err(|_| Fault::TooManyZips)?;
+    let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };
+    let page = context.store.objects(folder.owner, &folder.bucket, query)?;
+    if page.next.is_some() {
+        let detail = format!("A zip may have at most {MAX_FILES} files. Download the folders in this one, or use an S3 client.");
+        return Err(Fault::Bad("too-many-files", detail));
+    }
+    let name = format!("{}.zip", base_name(format!("{}/{}", folder.bucket, folder.key).trim_end_matches('/')));
+    let mut answer = HttpResponse::Ok();
+    answer
+        .content_type(MEDIA_TYPE)
+        .insert_header((header::CONTENT_DISPOSITION, content_disposition(MEDIA_TYPE, Some(&name), true)))
+        .insert_header((header::CACHE_CONTROL, "no-cache"));
+    if request.method() == Method::HEAD {
+        return Ok(answer.streaming(stream::empty::<io::Result<Bytes>>()));
+    }
+    let (client, mut chunks) = mpsc::channel(1);
+    let archive =
+        Archive { request: request.clone(), context: context.clone(), folder: folder.clone(), unsent: RefCell::default(), client };
+    let writing = stream::once(Box::pin(async move {
+        let _place = place;
+        archive.write_files(&page.objects).await.err().map(Err)
+    }));
+    // The body itself runs the writer, so the writer ends when the client leaves.
+    Ok(answer.streaming(stream::select(stream::poll_fn(move |waking| chunks.poll_recv(waking)).map(Ok), writing.filter_map(ready))))
+}
+
+/// An archive on its way to a client.
+struct Archive {
+    request: HttpRequest,
+    context: Data<Context>,
+    folder: KeyPath,
+    /// What the library has written since the last chunk of a payload.
+    unsent: RefCell<Vec<u8>>,
+    client: mpsc::Sender<Bytes>,
+}
+
+impl Archive {
+    async fn write_files(&self, objects: &[ListedObject]) -> io::Result<()> {
+        let mut zip = ZipArchiveWriter::new(self);
+        for object in objects.iter().filter(|object| !is_folder(&object.key)) {
+            self.write_file(&mut zip, &object.key).await?;
+        }
+        zip.finish().map_err(io::Error::other)?;
+        self.send().await
+    }
+
+    async fn write_file(&self, zip: &mut ZipArchiveWriter<&Self>, key: &str) -> io::Result<()> {
+        let found = download::open_winner(&self.request, &self.context, self.folder.with_key(key.to_owned()).id()).await;
+        let Some((version, payload, opened)) = found.map_err(|fault| io::Error::other(Problem::from(fault)))? else { return Ok(()) };
+        // On Windows these characters would lead out of the folder.
+        let name = key.strip_prefix(&self.folder.key).unwrap_or(key).replace(['\\', ':'], "_");
+        let modified = UtcDateTime::from_unix((version.stamp.wall().min((self.context.wall)()).0 / 1000).cast_signed());
+        let (entry, config) = zip.new_file(name).last_modified(modified).unix_permissions(0o100_644).start().map_err(io::Error::other)?;
+        let (mut file, mut chunks) = (config.wrap(entry), pin!(opened.stream(0..payload.size)));
+        while let Some(chunk) = chunks.try_next().await? {
+            file.write_all(&chunk)?;
+            self.context.blobs.counts.downloaded_bytes.inc_by(chunk.len() as u64);
+            self.send().await?;
+        }
+        file.finish().and_then(|(entry, sums)| entry.finish(sums)).map_err(io::Error::other)?;
+        self.send().await
+    }
+
+    async fn send(&self) -> io::Result<()> {
+        self.client.send(self.unsent.take().into()).await.map_err(io::Error::other)
+    }
+}
+
+impl Write for &Archive {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.unsent.borrow_mut().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Buckets as web sites.
+
+use std::process::Command;
+
+use gossip_cdn_cluster::{Node, noise, send};
+
+const SITE: (&str, &str) = ("host", "WWW.example.org:8080");
+
+#[test]
+fn a_folder_shows_its_index_or_a_list_and_other_paths_the_page_for_404() {
+    let node = Node::alone();
+    for key in ["index.html", "docs/%3Cb%3E%22.txt", "docs/old/a"] {
+        node.put(&format!("/site/{key}"), key.as_bytes());
+    }
+    assert_eq!(node.get("/site/").text(), "index.html");
+    for (path, folder) in [("/site", "./site/"), ("/site/docs?zip", "./docs/?zip")] {
+        let answer = node.get(path);
+        assert_eq!((answer.status, answer.header("location")), (302, folder));
+    }
+    let list = node.get("/site/docs/").text();
+    assert!(list.contains(r#"<a href="./%3Cb%3E%22.txt">&lt;b&gt;&quot;.txt</a>"#) && list.contains(r#"href="./old/""#), "{list}");
+    assert!(!node.get("/site/docs/?after=docs/a").text().contains(".txt"));
+    node.get("/site/doc").problem(404);
+    node.put("/site/404.html", b"lost");
+    node.delete("/site/docs/old/a");
+    for path in ["/site/doc", "/site/docs/old/", "/site/docs/old/a"] {
+        let answer = node.get_with(path, &[("range", "bytes=0-0"), ("if-none-match", "*")]);
+        assert_eq!((answer.status, &*answer.text(), answer.headers.get("blob")), (404, "lost", None), "{path}");
+        assert!(answer.header("content-security-policy").starts_with("sandbox"));
+    }
+    assert_eq!(node.head("/site/doc").status, 404);
+}
+
+#[test]
+fn the_name_of_a_bucket_leads_to_that_bucket_and_to_nothing_else() {
+    let node = Node::start(&["--host", "www.example.org=site"]);
+    for path in ["/site/index.html", "/site/status", "/site/404.html", "/site//example.com/a", "/other/a"] {
+        node.put(path, path.as_bytes());
+    }
+    let get = |path: &str| node.get_with(path, &[SITE]);
+    assert_eq!([get("/").text(), get("/status").text()], ["/site/index.html", "/site/status"]);
+    for path in ["/members", "/-/buckets", "/other/a", "/other?list-type=2", &node.upload("a.txt", b"x")] {
+        assert_eq!(get(path).text(), "/site/404.html", "{path}");
+    }
+    for (method, path) in [("PUT", "/other/a"), ("PUT", "/other/a?x-id=PutObject"), ("POST", "/blobs"), ("POST", "/gossip/members")] {
+        send(method, &node.url(path), &[SITE], Some(b"")).problem(405);
+    }
+    node.post_with("/blobs", &[("origin", "http://www.example.org:8080")], b"").problem(403);
+    assert_eq!(get("//example.com").header("location"), "./example.com/");
+    assert_eq!(get("/-/assets/page.css").status, 200);
+}
+
+#[test]
+fn unzip_gets_the_files_of_a_folder_and_no_others() {
+    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
+    let files = [("..%5Cup", ".._up", vec![1]), ("deep/large", "deep/large", noise(3 << 20, 1)), ("%C3%A9", "é", vec![])];
+    for (key, _, bytes) in &files {
+        node.put(&format!("/site/docs/{key}"), bytes);
+    }
+    node.put("/site/docs-old/a", b"x");
+    // More archives than may run at once: each gives its place back.
+    (0..20).for_each(|_| assert_eq!(node.get("/site/docs-old/?zip").status, 200));
+    assert_eq!(node.head("/site/docs/?zip").header("content-disposition"), "attachment; filename=\"docs.zip\"");
+    std::fs::write(folder.path().join("a.zip"), node.get("/site/docs/?zip").body).unwrap();
+    assert!(
+        Command::new("unzip").args(["-q", "a.zip", "-d", "out"]).env("LC_ALL", "C.UTF-8").current_dir(&folder).status().unwrap().success()
+    );
+    assert_eq!(folder.path().join("out").read_dir().unwrap().count(), files.len());
+    for (_, name, bytes) in files {
+        assert!(std::fs::read(folder.path().join("out").join(name)).unwrap() == bytes, "{name}");
+    }
+}

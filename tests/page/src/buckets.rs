@@ -1,0 +1,59 @@
+//! Buckets in the node's page, and as pages of their own.
+
+use gossip_cdn_cluster::{Node, eventually};
+
+use crate::access::{rules, violations};
+use crate::browser::Browser;
+
+const FILES: [(&str, &str); 3] = [
+    (
+        "index.html",
+        r#"<!doctype html><link rel=stylesheet href=a.css><img src="blobs/%3Cb%3E.svg"><p>still</p><script>document.querySelector('p').innerText = 'ran'</script>"#,
+    ),
+    ("a.css", "p { width: 77px }"),
+    ("blobs/%3Cb%3E.svg", r#"<svg xmlns="http://www.w3.org/2000/svg" width="900" height="600"><circle r="400"/></svg>"#),
+];
+
+#[test]
+fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own_name() {
+    let node = Node::start(&["--closed", "--host", "site.localhost=site"]);
+    let browser = Browser::at(&node.url("/#/buckets"));
+    browser.says("main", "no bucket yet");
+    for (key, text) in FILES {
+        node.put(&format!("/site/{key}"), text.as_bytes());
+    }
+    for (url, text) in [(node.url("/site"), "still"), (node.url("/").replace("127.0.0.1", "site.localhost"), "ran")] {
+        browser.go(&url);
+        browser.eventually(
+            "style and picture load",
+            "document.querySelector('p').offsetWidth === 77 && document.images[0].naturalWidth === 900",
+        );
+        assert_eq!(browser.text("p"), text);
+    }
+
+    browser.go(&node.url("/#/buckets"));
+    browser.press("site");
+    browser.press("blobs/");
+    browser.eventually(
+        "the picture is small",
+        "[...document.querySelectorAll('.tiles img')].some((it) => it.naturalWidth === 900 && it.width < 200)",
+    );
+    node.put("/site/blobs/new.txt", b"old");
+    browser.says("table", "new.txt");
+    assert_eq!(violations(&browser, &rules()), [""; 0]);
+    browser.press("Download as a zip");
+    eventually("the archive is saved", || browser.downloaded("blobs.zip").is_some());
+    browser.press("Make the bucket public");
+    browser.press("Make it public");
+    browser.says(".chip", "public");
+    browser.press("<b>.svg");
+    browser.says("h1", "site/blobs/<b>.svg");
+    browser.press("← Its folder");
+    browser.press("new.txt");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "new").unwrap();
+    browser.type_into("#other", file.path().to_str().unwrap());
+    browser.says("dialog", "Replace");
+    browser.js("document.querySelector('dialog .danger').click()", vec![]);
+    eventually("the key has the new bytes", || node.get("/site/blobs/new.txt").body == b"new");
+}
