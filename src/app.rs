@@ -270,6 +270,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
         address: advertised.clone(),
         heartbeats: lan.is_some(),
         found: config.found,
+        standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
         voters: config.voters,
         papers: store.identity().credentials(),
     };

@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | [`put`] | receiving payloads, and the writes that publish them |
-//! | [`write`] | conditional writes: deleting, restoring |
+//! | [`write`] | conditions, deleting, restoring, making a write visible |
 //! | [`open`], [`stream`], [`buffers`] | sending payloads that are here or arriving |
 
 mod buffers;

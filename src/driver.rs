@@ -87,9 +87,9 @@ impl Driver {
         transfers: Transfers,
         lan: Option<RunningLan>,
     ) -> Result<Self, StoreFault> {
-        let Inbox { messages, delivered, settling, changes: feed, exchanged } = inbox;
+        let Inbox { messages, delivered, settling, changes: feed, exchanged, alone } = inbox;
         let changes = Changes { feed, exchanged, me: store.identity().id };
-        let core = Core::new(build()?, clock, &store, changes, delivered, settling);
+        let core = Core::new(build()?, clock, &store, changes, delivered, settling, alone);
         let committed = Arc::new(Notify::new());
         let told = Arc::clone(&committed);
         store.on_commit(move || told.notify_one());
@@ -292,6 +292,7 @@ mod tests {
                 cluster: "test".into(),
                 address: "http://127.0.0.1:1".into(),
                 heartbeats: false,
+                standalone: false,
                 found: false,
                 voters: 3,
                 papers: None,

@@ -24,6 +24,8 @@
 //! | question | file |
 //! |---|---|
 //! | which of two writes wins | `protocol/record.rs` |
+//! | which of two conditional writes succeeds | `protocol/conditional.rs` |
+//! | when a write can be read at every node | `protocol/node/showing.rs` |
 //! | when a node counts as dead | `protocol/membership.rs` |
 //! | which HTTP status a fault gets | `http/errors.rs`; for other nodes `gossip/errors.rs` |
 //! | when a write is durable, and acknowledged | `store/writer/committer.rs`, `protocol/node.rs`; bytes of large payloads `store/upload.rs` |

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _};
-use gossip_cdn_protocol::io::{Change, Expect, Write, WriteFault, Written};
+use gossip_cdn_protocol::io::{Change, Write, WriteFault, Written};
 use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_store::Stored;
@@ -101,7 +101,7 @@ impl Blobs {
     async fn put(&self, blob: Option<BlobId>, arrived: Arrived, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
         let Arrived { stored: Stored { hash, sha256, size, life, pin }, media_type, file_name, object } = arrived;
         let payload = Payload { hash, sha256, size, media_type, file_name, object };
-        let write = Write { blob, change: Change::Put(payload), expect: Expect::Any, copies: copies.wanted, timeout: copies.timeout };
+        let write = Write { blob, change: Change::Put(payload), condition: None, copies: copies.wanted, timeout: copies.timeout };
         let written = self.write(write, condition, Some(life)).await;
         // From here on, only a record can keep the payload.
         drop(pin);

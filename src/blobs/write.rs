@@ -1,11 +1,10 @@
-//! Conditional writes.
+//! Conditions of writes, the writes that bring no bytes, and reading a write at other nodes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{Change, Expect, Write, WriteFault, Written};
+use gossip_cdn_protocol::io::{Change, Write, WriteFault, Written};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
+use gossip_cdn_protocol::{BlobId, ContentHash, VersionId, conditional};
 use gossip_cdn_store::Life;
 
 use super::{BlobFault, Blobs};
@@ -34,53 +33,59 @@ impl Copies {
 pub struct Condition {
     /// The winner's payload when it was last read.
     seen: Option<ContentHash>,
-    holds: Option<Arc<dyn Fn(Option<ContentHash>) -> bool + Send + Sync>>,
+    rule: Option<conditional::Condition>,
 }
 
 impl Condition {
     /// `holds` judges the winner's payload, which is `None` if the blob is unknown or deleted. `seen` is the winner's
     /// payload as last read; it may be outdated.
     pub fn new(seen: Option<ContentHash>, holds: impl Fn(Option<ContentHash>) -> bool + Send + Sync + 'static) -> Self {
-        Self { seen, holds: Some(Arc::new(holds)) }
+        Self { seen, rule: Some(conditional::Condition::new(holds)) }
     }
 
-    /// Fails if the condition does not hold for the winner last seen.
+    /// Names the request. All attempts with that name and the same bytes get one answer, at any node, and write at most
+    /// once. Without a condition the name has no effect.
+    pub fn named(mut self, request: &str) -> Self {
+        if let Some(rule) = &mut self.rule {
+            rule.name = Some(request.to_owned());
+        }
+        self
+    }
+
+    /// Fails if the condition does not hold for the winner last seen. A request with a name passes, because that winner
+    /// may be its own earlier attempt.
     pub fn check(&self) -> Result<(), WriteFault> {
-        match &self.holds {
-            Some(holds) if !holds(self.seen) => Err(WriteFault::Unexpected(self.seen)),
+        match &self.rule {
+            Some(rule) if rule.name.is_none() && !rule.holds(self.seen) => Err(WriteFault::Unexpected(self.seen)),
             Some(_) | None => Ok(()),
         }
     }
 }
 
 impl Blobs {
-    /// Writes if the condition holds. If the winner has changed meanwhile, judges the new one. See
-    /// [`crate::driver::Handle::write`] for `life`.
+    /// Writes if the condition holds, which the history decides. See [`crate::driver::Handle::write`] for `life`.
     pub(super) async fn write(&self, write: Write, condition: &Condition, life: Option<Life>) -> Result<Written, WriteFault> {
-        if condition.holds.is_none() {
-            return self.driver.write(write, life).await;
-        }
-        let mut condition = condition.clone();
-        loop {
-            condition.check()?;
-            let expect = condition.seen.map_or(Expect::Absent, Expect::Hash);
-            match self.driver.write(Write { expect, ..write.clone() }, life).await {
-                Err(WriteFault::Unexpected(now)) => condition.seen = now,
-                done => return done,
-            }
+        self.driver.write(Write { condition: condition.rule.clone(), ..write }, life).await
+    }
+
+    /// Waits until the live members serve this node's record of the blob, also in lists, but for a second at most.
+    /// Call it after a write or a delete.
+    pub async fn make_visible(&self, blob: BlobId) {
+        if !self.driver.make_visible(blob).await {
+            tracing::debug!(%blob, "not every live member has confirmed that it serves the record");
         }
     }
 
     /// Writes a tombstone over everything this node has seen of the blob.
     pub async fn delete(&self, blob: BlobId, condition: &Condition) -> Result<Written, BlobFault> {
-        let write = Write { blob: Some(blob), change: Change::Delete, expect: Expect::Any, copies: 1, timeout: Duration::ZERO };
+        let write = Write { blob: Some(blob), change: Change::Delete, condition: None, copies: 1, timeout: Duration::ZERO };
         Ok(self.write(write, condition, None).await?)
     }
 
     /// Writes the bytes, type and name of a live version again, over all others.
     pub async fn restore(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
         let change = Change::Restore(version);
-        let write = Write { blob: Some(blob), change, expect: Expect::Any, copies: copies.wanted, timeout: copies.timeout };
+        let write = Write { blob: Some(blob), change, condition: None, copies: copies.wanted, timeout: copies.timeout };
         for _ in 0..RESTORE_TRIES {
             match self.write(write.clone(), condition, None).await {
                 Err(WriteFault::NotHere(hash)) => self.fetch(blob, version, hash).await?,

@@ -1,6 +1,8 @@
 //! The protocol core, and the calls that wait for its answers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::{ClientCall, Fetch, OwnCall, PeerCall, Refusal, Target, WriteFault};
@@ -52,6 +54,7 @@ pub(super) struct Core {
     life: Life,
     delivered: watch::Sender<u64>,
     settling: watch::Sender<Settling>,
+    alone: Arc<AtomicBool>,
     pub(super) errands: Vec<Errand>,
     /// When the core wants its next tick.
     deadline: Option<protocol::Instant>,
@@ -73,6 +76,7 @@ impl Core {
         changes: Changes,
         delivered: watch::Sender<u64>,
         settling: watch::Sender<Settling>,
+        alone: Arc<AtomicBool>,
     ) -> Self {
         Self {
             node,
@@ -85,6 +89,7 @@ impl Core {
             life: store.life(),
             delivered,
             settling,
+            alone,
             errands: Vec::new(),
             deadline: None,
             leaving: false,
@@ -200,6 +205,7 @@ impl Core {
         if asked > 0 {
             self.settling.send_modify(|settling| settling.asked += asked);
         }
+        self.alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         outputs.drain(..).for_each(|output| self.perform(output));
         self.outputs = outputs;
         self.deadline = self.node.deadline();

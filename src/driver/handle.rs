@@ -1,5 +1,8 @@
 //! How the rest of the node reaches the core.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use gossip_cdn_protocol::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerFault};
 use gossip_cdn_protocol::history::disk::Founding;
@@ -35,6 +38,8 @@ pub struct Handle {
     settling: watch::Receiver<Settling>,
     changes: Feed<Change>,
     exchanged: Exchanged,
+    /// Whether the core knows no other live member.
+    alone: Arc<AtomicBool>,
 }
 
 /// The receiving end of a [`Handle`], for [`super::Driver`].
@@ -45,6 +50,7 @@ pub struct Inbox {
     pub(super) settling: watch::Sender<Settling>,
     pub(super) changes: Feed<Change>,
     pub(super) exchanged: Exchanged,
+    pub(super) alone: Arc<AtomicBool>,
 }
 
 /// How many changes of the message history the core asked the disk for, and how many of them are durable or have
@@ -63,8 +69,17 @@ pub fn channel(store: Store) -> (Handle, Inbox) {
     let (telling, delivered) = watch::channel(0);
     let (settle, settling) = watch::channel(Settling::default());
     let (changes, exchanged) = (Feed::default(), Exchanged::default());
-    let handle = Handle { store, messages: sender, delivered, settling, changes: changes.clone(), exchanged: exchanged.clone() };
-    (handle, Inbox { messages: receiver, delivered: telling, settling: settle, changes, exchanged })
+    let alone = Arc::default();
+    let handle = Handle {
+        store,
+        messages: sender,
+        delivered,
+        settling,
+        changes: changes.clone(),
+        exchanged: exchanged.clone(),
+        alone: Arc::clone(&alone),
+    };
+    (handle, Inbox { messages: receiver, delivered: telling, settling: settle, changes, exchanged, alone })
 }
 
 impl Handle {
@@ -107,6 +122,11 @@ impl Handle {
             Ok(Reply::Write(result)) => result,
             Ok(_) | Err(Stopped) => Err(WriteFault::Store(StoreFault(Stopped.to_string()))),
         }
+    }
+
+    /// Waits until the live members serve this node's record of a blob. Returns whether all of them said so in time.
+    pub async fn make_visible(&self, blob: BlobId) -> bool {
+        self.alone.load(Ordering::Relaxed) || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
     }
 
     /// Fetches a payload ahead of others. Resolves when it is durable here, or when no holder answered.

@@ -10,10 +10,13 @@ use super::errors::Fault;
 use super::{Context, upload};
 
 /// Deletes a blob.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"),
+        ("visible" = Option<String>, Query, description = "Answer when every live node knows it, after a second at most")),
     responses((status = 204, description = "Deleted; the Version header names the tombstone"),
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted already", content_type = "application/problem+json"),
+        (status = 503, description = "No majority can decide the precondition; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The precondition is not decided yet; the write may still succeed", content_type = "application/problem+json"),
         (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}")]
 pub(super) async fn delete(
@@ -43,13 +46,16 @@ pub(super) async fn delete_named(
 
 pub(super) async fn remove(request: &HttpRequest, context: &Context, id: &str, name: Option<&str>) -> Result<HttpResponse, Problem> {
     let blob = id.parse::<BlobId>().map_err(Fault::from)?;
-    // Check preconditions only for a live blob. An unknown or deleted one gets its own error, whatever they say.
     let record = context.blobs.record(blob).await.map_err(Fault::from)?;
-    let condition = match record.as_ref().and_then(|record| record.winner()?.content.payload()) {
-        Some(payload) if name.is_some_and(|name| payload.file_name.as_deref() != Some(name)) => return Err(Fault::OtherName.into()),
-        Some(_) => upload::condition(request.headers(), context, Some(blob))?,
-        None => Default::default(),
-    };
+    let payload = record.as_ref().and_then(|record| record.winner()?.content.payload());
+    if payload.zip(name).is_some_and(|(payload, name)| payload.file_name.as_deref() != Some(name)) {
+        return Err(Fault::OtherName.into());
+    }
+    // The core checks the preconditions, because an unknown or deleted blob gets its own error, whatever they say.
+    let condition = upload::unchecked_condition(request.headers(), context, Some(blob))?;
     let written = context.blobs.delete(blob, &condition).await.map_err(Fault::from)?;
+    if request.query_string().split('&').any(|pair| pair.split('=').next() == Some("visible")) {
+        context.blobs.make_visible(blob).await;
+    }
     Ok(HttpResponse::NoContent().insert_header(("Version", written.version.to_string())).finish())
 }

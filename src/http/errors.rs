@@ -78,6 +78,10 @@ pub enum Fault {
     TooManyUploads,
     /// Too many writes wait for the disk.
     Busy,
+    /// No majority could be asked to decide a conditional write.
+    NoMajority,
+    /// A conditional write may still succeed.
+    Undecided,
     /// The body came more slowly than this patience allows.
     BodyStalled(Patience),
     /// The body ended early.
@@ -130,6 +134,7 @@ impl Fault {
     pub(super) fn of_saying(fault: SayFault) -> Self {
         match fault {
             SayFault::Full(full) => Self::NoMessages(full.to_string()),
+            SayFault::Reserved => Self::Bad("reserved-type", "Only nodes send messages of this media type; choose another one.".to_owned()),
             SayFault::KeyTaken => Self::KeyTaken,
             SayFault::Store(fault) => Self::Store(fault),
         }
@@ -236,6 +241,18 @@ impl Fault {
                 1,
             ),
             Self::Busy => unavailable("busy", "Too many writes wait for the disk.", 1),
+            Self::NoMajority => unavailable(
+                "no-majority",
+                "A write with a condition needs a majority of the voters, and this node could not ask one; nothing was written. Try \
+                 again or at another node; `gossip-cdn doctor` says what is missing.",
+                1,
+            ),
+            Self::Undecided => Problem::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "undecided",
+                "The voters have not decided this write yet, and it may still succeed. Repeat it with the same Idempotency-Key to \
+                 learn the result.",
+            ),
             Self::BodyStalled(patience) => Problem::new(
                 StatusCode::REQUEST_TIMEOUT,
                 "body-stalled",
@@ -480,6 +497,8 @@ impl From<WriteFault> for Fault {
             WriteFault::NoSuchVersion => Self::NoSuchVersion,
             WriteFault::NotHere(_) => Self::NoHolder,
             WriteFault::Object(fault) => Self::Bad("bad-object", format!("Nothing was written: {fault}.")),
+            WriteFault::NoMajority => Self::NoMajority,
+            WriteFault::Undecided => Self::Undecided,
             WriteFault::Busy => Self::Busy,
             WriteFault::StampsExhausted => {
                 bad("stamps-exhausted", "A version of this blob has the highest possible stamp; write under another id.")

@@ -1,6 +1,8 @@
 //! The message history: taking a message, reading delivered messages and pending ones.
 //!
 //! A cursor is `<index>.<node id>`: a place in this node's order of delivery. It means nothing to other nodes.
+//!
+//! Clients never see the messages that carry conditional writes, because these name keys that may be private.
 
 use std::time::Duration;
 
@@ -97,7 +99,7 @@ pub(super) struct MessageShown {
 struct HistoryPage {
     /// Delivered messages in the order in which this node delivered them, pending ones in the order of their names.
     messages: Vec<MessageShown>,
-    /// The cursor of the next page; null at the end.
+    /// The cursor of the next page; null at the end. A page before the end may be short or empty.
     next: Option<String>,
     /// Whether this node has everything that a majority of the voters had.
     synchronised: bool,
@@ -282,7 +284,13 @@ fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: N
     let page = history.page(after, limit)?;
     let last = page.last().map_or(after, |(place, _)| place.index);
     let next = (last < history.size().messages).then(|| cursor(last, me));
-    Ok((page.into_iter().map(|(place, message)| MessageShown::new(message, Some(place), me)).collect(), next))
+    Ok((
+        page.into_iter()
+            .filter(|(_, message)| !message.is_internal())
+            .map(|(place, message)| MessageShown::new(message, Some(place), me))
+            .collect(),
+        next,
+    ))
 }
 
 async fn pending(context: &Context, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Fault> {
@@ -290,7 +298,7 @@ async fn pending(context: &Context, after: Option<&str>, limit: usize, me: NodeI
     // Ask the core, not the store: an ordered message of another node waits in memory only.
     let page = context.driver.undelivered(after, limit).await?;
     let next = page.last().map(|message| message.id.to_string());
-    Ok((page.into_iter().map(|message| MessageShown::new(message, None, me)).collect(), next))
+    Ok((page.into_iter().filter(|message| !message.is_internal()).map(|message| MessageShown::new(message, None, me)).collect(), next))
 }
 
 /// Shows one message.
@@ -307,7 +315,8 @@ pub(super) async fn one(id: Path<String>, context: Data<Context>) -> Result<Http
     let undelivered = context.driver.undelivered(Some(before), 1).await.map_err(Fault::from)?.pop().filter(|message| message.id == id);
     let history = context.driver.history().await.map_err(Fault::from)?;
     let found = history.map(|history| history.find(id)).transpose().map_err(Fault::from)?.flatten();
-    let (message, place) = found.or(undelivered.map(|message| (message, None))).ok_or(Fault::UnknownMessage(id))?;
+    let found = found.or(undelivered.map(|message| (message, None)));
+    let (message, place) = found.filter(|(message, _)| !message.is_internal()).ok_or(Fault::UnknownMessage(id))?;
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(MessageShown::new(message, place, me)))
 }
 

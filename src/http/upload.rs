@@ -10,6 +10,7 @@ use actix_multipart::{Field, Multipart};
 use actix_web::http::header::{self, ContentDisposition, HeaderMap};
 use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, post, put};
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::object::Object;
@@ -51,6 +52,8 @@ pub(super) struct UploadQuery {
     /// For `PUT /blobs/{id}` without a body: write the bytes, type and name of this live version again, over all
     /// others.
     from_version: Option<String>,
+    /// Answer when every live node serves it, after a second at most. Needs no value.
+    visible: Option<String>,
 }
 
 impl UploadQuery {
@@ -135,6 +138,8 @@ pub(super) async fn post(
     responses((status = 201, description = "Created, or written over a deleted blob", body = Described),
         (status = 200, description = "A live version was replaced", body = Described),
         (status = 202, description = "Stored here, on fewer nodes than asked for", body = Described),
+        (status = 503, description = "No majority can decide the precondition; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The precondition is not decided yet; the write may still succeed", content_type = "application/problem+json"),
         (status = 412, description = "A precondition does not hold", content_type = "application/problem+json"),
         (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
 #[put("/blobs/{id}")]
@@ -261,7 +266,7 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
             copies,
         )
         .await?;
-    Ok(answer(request, context, &written, query))
+    Ok(answer(request, context, &written, query).await)
 }
 
 async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, body: Body) -> Result<HttpResponse, Fault> {
@@ -288,7 +293,7 @@ async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, bod
     }
     allowance.charge(context).await?;
     let written = context.blobs.publish(None, arrived, condition, copies).await?;
-    Ok(answer(request, context, &written, query))
+    Ok(answer(request, context, &written, query).await)
 }
 
 /// Receives every file of a form; other fields are read and dropped.
@@ -342,10 +347,13 @@ async fn restore(
         }
     }
     let written = context.blobs.restore(blob, version, &condition, copies).await?;
-    Ok(answer(request, context, &[written], query))
+    Ok(answer(request, context, &[written], query).await)
 }
 
-fn answer(request: &HttpRequest, context: &Context, written: &[Written], query: &UploadQuery) -> HttpResponse {
+async fn answer(request: &HttpRequest, context: &Context, written: &[Written], query: &UploadQuery) -> HttpResponse {
+    if query.visible.is_some() {
+        join_all(written.iter().map(|written| context.blobs.make_visible(written.blob))).await;
+    }
     let (origin, now) = (origin_of(request, &context.settings), (context.wall)());
     let link_of = |written: &Written| link_of(&origin, written.blob, written.payload.as_ref());
     let mut answer = if written.iter().any(|written| Some(written.copies) < query.copies) {
@@ -380,8 +388,15 @@ fn answer(request: &HttpRequest, context: &Context, written: &[Written], query: 
 }
 
 /// The preconditions. If one already fails, the client gets its answer before the body is read. The core checks them
-/// again, in one step with the write.
+/// again, and the history decides.
 pub(super) fn condition(headers: &HeaderMap, context: &Context, blob: Option<BlobId>) -> Result<Condition, Fault> {
+    let condition = unchecked_condition(headers, context, blob)?;
+    condition.check()?;
+    Ok(condition)
+}
+
+/// The preconditions, with the name of the request if it has one.
+pub(super) fn unchecked_condition(headers: &HeaderMap, context: &Context, blob: Option<BlobId>) -> Result<Condition, Fault> {
     let conditional = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name));
     if !conditional {
         return Ok(Condition::default());
@@ -395,8 +410,11 @@ pub(super) fn condition(headers: &HeaderMap, context: &Context, blob: Option<Blo
     let condition = conditional::of_write(headers, winner, (context.wall)()).map_err(|conditional::Malformed| {
         Fault::Bad("bad-precondition", "If-Match and If-None-Match must be * or a list of entity tags in quotes.".to_owned())
     })?;
-    condition.check()?;
-    Ok(condition)
+    let Some(name) = headers.get("idempotency-key") else { return Ok(condition) };
+    let name = name.to_str().ok().filter(|name| !name.is_empty());
+    Ok(condition.named(
+        name.ok_or_else(|| Fault::Bad("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned()))?,
+    ))
 }
 
 /// Refuses a body that is not a whole payload.
@@ -511,7 +529,7 @@ mod tests {
 
     #[test]
     fn copies_and_timeout_are_bounded() {
-        let read = |copies, timeout| UploadQuery { name: None, copies, timeout, from_version: None }.copies().ok();
+        let read = |copies, timeout| UploadQuery { name: None, copies, timeout, from_version: None, visible: None }.copies().ok();
         assert_eq!(read(None, None).map(|copies| copies.wanted), Some(1));
         assert_eq!(read(Some(3), Some(0.5)).map(|copies| copies.timeout), Some(Duration::from_millis(500)));
         for (copies, timeout) in [(Some(0), None), (Some(usize::MAX), None), (None, Some(-1.0)), (None, Some(f64::NAN)), (None, Some(1e9))]

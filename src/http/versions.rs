@@ -42,7 +42,7 @@ struct LiveVersion {
     stamp: String,
     /// The same, as a time.
     created: String,
-    /// The node that wrote it.
+    /// The node that wrote it. The origin of a conditional write is the history, and begins with ffffffff.
     origin: String,
     /// Whether it is a tombstone; then the rest is null.
     deleted: bool,
@@ -113,6 +113,9 @@ fn reason(record: &Record) -> String {
         [] => "The blob was never written.".to_owned(),
         [only] => {
             format!("This is the only live version: its vector clock includes every other write that this node knows ({}).", only.id())
+        }
+        [winner, second, ..] if winner.origin.is_history() && !second.origin.is_history() => {
+            "The conditional write won. A majority decided it, so a write that had not seen it cannot undo it.".to_owned()
         }
         [winner, second, ..] if winner.stamp > second.stamp => format!(
             "The later write won. None of the vector clocks includes another, so the greatest (stamp, origin) wins: stamp {} of origin {} is \

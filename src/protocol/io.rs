@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::admission::{Expulsion, NotAdmitted};
+use crate::conditional::{Condition, Decision, Subject};
 use crate::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault};
 use crate::history::chain::Fork;
 use crate::history::disk::{Founding, Order, Place};
@@ -184,6 +185,8 @@ pub struct Persist {
     pub ledger: Option<Vec<LedgerEntry>>,
     /// Changes of the message history, in this order.
     pub history: Vec<crate::history::disk::HistoryChange>,
+    /// Decisions about the conditional writes that these changes deliver.
+    pub decisions: Vec<(Subject, Decision)>,
     /// Nothing waits for this persist alone. It may go to the disk some milliseconds later, together with the next
     /// ones.
     pub may_wait: bool,
@@ -233,6 +236,8 @@ pub enum FetchFault {
 pub enum Command {
     /// Write, delete or restore a blob.
     Write(Write),
+    /// Wait until the live members that this node trusts serve its record of the blob, for a second at most.
+    MakeVisible(BlobId),
     /// Fetch this payload now, because a reader waits for it.
     Want(Missing),
     /// List the nodes that hold the winner's payload durably.
@@ -295,6 +300,8 @@ pub enum Standing {
 pub enum SayFault {
     /// Too many messages wait to be delivered, or the node is joining a history.
     Full(Full),
+    /// Only nodes send messages of this media type.
+    Reserved,
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
     /// The disk failed.
@@ -323,8 +330,8 @@ pub struct Write {
     pub blob: Option<BlobId>,
     /// The change to the blob.
     pub change: Change,
-    /// The precondition. The core checks it and writes in one step.
-    pub expect: Expect,
+    /// The precondition. If there is one, the history decides the write.
+    pub condition: Option<Condition>,
     /// On how many nodes it must be durable before the reply; at least 1, this one.
     pub copies: usize,
     /// How long to wait for the others.
@@ -342,34 +349,13 @@ pub enum Change {
     Restore(VersionId),
 }
 
-/// The precondition of a write.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Expect {
-    /// Anything.
-    #[default]
-    Any,
-    /// No payload: the blob was never written, or is deleted.
-    Absent,
-    /// That payload.
-    Hash(ContentHash),
-}
-
-impl Expect {
-    /// Whether a winner with that payload meets the precondition.
-    pub fn holds(self, winner: Option<ContentHash>) -> bool {
-        match self {
-            Self::Any => true,
-            Self::Absent => winner.is_none(),
-            Self::Hash(hash) => winner == Some(hash),
-        }
-    }
-}
-
 /// Answers to clients.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// To [`Command::Write`].
     Write(Result<Written, WriteFault>),
+    /// To [`Command::MakeVisible`]: whether all of these members have said so.
+    Visible(bool),
     /// To [`Command::Want`]: the payload is here durably, or no holder could be reached.
     Want(Result<(), NoHolder>),
     /// To [`Command::Holders`]; `None` if the blob has no payload.
@@ -429,6 +415,10 @@ pub enum WriteFault {
     OtherOwner,
     /// Too many writes wait for the disk.
     Busy,
+    /// No majority of the voters could be asked to decide the conditional write. It has changed nothing.
+    NoMajority,
+    /// The conditional write is in the history, but this node has not seen it decided. It may still succeed.
+    Undecided,
     /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
     StampsExhausted,
     /// So many nodes wrote this blob that other nodes would reject a record that names them all

@@ -10,10 +10,11 @@
 //! 3. Receipts are sent only for persisted records and held payloads.
 //! 4. Data of other nodes may be passed on at once.
 //! 5. Its ordered messages are sent while the disk writes them. If the node forgets them in a crash, it does not use
-//!    their names again.
+//!    their names again. Conditional writes wait for the disk.
 
 mod admitting;
 mod commands;
+mod deciding;
 mod exchanging;
 mod expelling;
 mod fetching;
@@ -26,6 +27,8 @@ mod merging;
 mod owning;
 mod peers;
 mod probing;
+mod proposing;
+mod showing;
 mod snapshot;
 mod work;
 
@@ -63,6 +66,7 @@ use crate::stamp::HybridClock;
 use crate::store::{Store, StoreFault};
 use crate::time::{Instant, Now};
 use crate::transfer::Transfers;
+use crate::visibility::Visibility;
 use crate::wire::{Envelope, VERSION};
 
 /// Time between two exchanges that a node begins, jittered by a tenth.
@@ -86,6 +90,8 @@ pub struct Config {
     pub heartbeats: bool,
     /// Whether to found a message history if this node belongs to none.
     pub found: bool,
+    /// The operator named no bootstrap node. So this node may found a history when a conditional write needs one.
+    pub standalone: bool,
     /// Most nodes that vote on messages; up to [`crate::history::epoch::MAX_VOTERS`].
     pub voters: usize,
     /// This node's place in a closed network; `None` in an open one.
@@ -112,6 +118,7 @@ enum Purpose {
     /// Whether the whole lists are exchanged.
     Members(NodeId, bool),
     Rumors(NodeId),
+    Show(NodeId),
     Receipts(NodeId),
     Grants(NodeId),
     Holds(NodeId, ClientCall),
@@ -182,6 +189,13 @@ pub struct Node<S> {
     history: Replica,
     /// Persists and clients' answers that follow from the history and are not finished.
     telling: Telling,
+    /// See [`Config::standalone`].
+    standalone: bool,
+    proposals: proposing::Proposals,
+    unsaved: deciding::Unsaved,
+    visibility: Visibility,
+    /// The oldest first.
+    showings: Vec<showing::Showing>,
     /// Failed calls about the history that the replica has not heard of yet.
     unanswered: Vec<(NodeId, Asked)>,
     uniqueness: Uniqueness,
@@ -260,6 +274,11 @@ impl<S: Store> Node<S> {
         Ok(Self {
             history: Replica::new(me.id, config.voters, store.history(), now.instant)?,
             telling: Telling::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
+            standalone: config.standalone,
+            proposals: proposing::Proposals::default(),
+            unsaved: BTreeMap::new(),
+            visibility: Visibility::default(),
+            showings: vec![],
             unanswered: vec![],
             ledger: Ledger::new(store.ledger()?),
             records: Records::open(store, hasher.clone())?,
@@ -354,9 +373,8 @@ impl<S: Store> Node<S> {
             Some(conflict) => self.wind_up(now, input, &ending(conflict), out),
             None => self.take(now, input, out).and_then(|()| self.work(now, out)),
         };
-        match done {
-            Ok(()) => self.write_history(out),
-            Err(fault) => self.fail(fault, out),
+        if let Err(fault) = done.and_then(|()| self.write_history(now, out)) {
+            self.fail(fault, out);
         }
         self.end_identity(out);
         #[cfg(debug_assertions)]
@@ -372,6 +390,9 @@ impl<S: Store> Node<S> {
         let timers = [
             self.history.deadline(),
             self.telling.deadline(),
+            self.proposals.deadline(),
+            self.visibility.deadline(),
+            self.showings.first().map(|showing| showing.until),
             self.membership.deadline(),
             self.contacts.deadline(),
             self.probes.deadline(),
@@ -415,6 +436,8 @@ impl<S: Store> Node<S> {
         }
         self.records.on_persisted(token, &after.keys);
         self.on_history_persisted(now, token, out)?;
+        self.on_decisions_persisted(now, token, out)?;
+        self.answer_showings(&after.keys, out)?;
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
         out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
@@ -430,13 +453,19 @@ impl<S: Store> Node<S> {
         }
         if let Some((call, written, key, copying)) = after.write {
             self.push_fresh(key, &[]);
-            if copying.wanted > 1 && !self.concluding && !self.leaving && self.renounced.is_none() {
-                self.copies.wait(call, written, key, copying.wanted, now.instant, now.instant + copying.timeout);
-            } else {
-                out.push(Output::Reply(call, Reply::Write(Ok(written))));
-            }
+            self.acknowledge(now, call, written, copying, out);
         }
         Ok(())
+    }
+
+    /// Answers the client of a write that is durable here, or lets it wait for its copies.
+    fn acknowledge(&mut self, now: Now, call: ClientCall, written: Written, copying: Copying, out: &mut Outbox) {
+        if copying.wanted > 1 && !self.concluding && !self.leaving && self.renounced.is_none() {
+            let key = self.records.key(written.blob);
+            self.copies.wait(call, written, key, copying.wanted, now.instant, now.instant + copying.timeout);
+        } else {
+            out.push(Output::Reply(call, Reply::Write(Ok(written))));
+        }
     }
 
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
@@ -465,6 +494,8 @@ impl<S: Store> Node<S> {
     /// a payload learn that there is no holder.
     fn let_go(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
+        self.proposals.stop(out);
+        self.end_showings(Instant(u64::MAX), out);
         self.settle_copies(Instant(u64::MAX), out);
         tell_no_holder(self.transfers.drop_all(), out);
     }
@@ -551,6 +582,7 @@ fn refuse(fault: &StoreFault, key_taken: bool, input: Input, cluster: &str, out:
     };
     let reply = match command {
         Command::Write(_) => Reply::Write(Err(if key_taken { WriteFault::KeyTaken } else { WriteFault::Store(fault.clone()) })),
+        Command::MakeVisible(_) => Reply::Visible(false),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
         Command::Holders(_) => Reply::Holders(None),
         Command::Ledger(_) => Reply::Ledger(Err(LedgerFault::Store(fault.clone()))),

@@ -101,6 +101,24 @@ bugs! {
     GuestCountedTwice = "guest-counted-twice",
     /// A node asks for a payload only with the sizes that it remembers.
     FirstSizeKept = "first-size-kept",
+    /// A conditional write succeeds whenever the record of its node allowed it.
+    JudgedAlone = "judged-alone",
+    /// The decisions about conditional writes are not saved with the places of their messages.
+    DecisionNotSaved = "decision-not-saved",
+    /// Each attempt of a request is decided anew.
+    RequestForgotten = "request-forgotten",
+    /// Stamps decide between a conditional write and a concurrent plain one.
+    HistoryOutranked = "history-outranked",
+    /// A conditional write leaves its node before the disk has its bytes.
+    ProposedEarly = "proposed-early",
+    /// A guest's conditional write of another owner's blob counts.
+    ProposerUnchecked = "proposer-unchecked",
+    /// A conditional write counts without a check of its signatures.
+    SealUnchecked = "seal-unchecked",
+    /// A node says that it serves a record before its store has it.
+    VisibleEarly = "visible-early",
+    /// A client can write any payload under the GUID of a key.
+    KeyUnchecked = "key-unchecked",
 }
 
 std::thread_local! {

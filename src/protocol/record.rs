@@ -5,13 +5,14 @@
 //!    is a state-based CRDT: the maximal elements of a growing set under a partial order; Shapiro et al., INRIA
 //!    RR-7506, section 2.2.)
 //! 3. Merging never invents a version and never loses one that nothing dominates.
-//! 4. The winner is the version with the greatest (stamp, origin). A version that dominates another has the greater
-//!    stamp, so the rule never contradicts causality; it matters only between concurrent versions.
+//! 4. Among the versions of a record, which are concurrent, a conditional write wins over plain ones. After that the
+//!    greatest (stamp, origin) wins. So a write that had not seen a conditional one cannot undo it.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::horizon::Horizon;
+use crate::ids::ContentHash;
 use crate::planted::{Bug, is_planted};
 use crate::vector_clock::VectorClock;
 use crate::version::{Content, Malformed, Version, VersionId};
@@ -61,6 +62,11 @@ impl Record {
     /// The version that counts; `None` only if the blob was never written.
     pub fn winner(&self) -> Option<&Version> {
         self.versions.first()
+    }
+
+    /// The payload of the winner; `None` if the blob was never written, or is deleted.
+    pub fn winning_hash(&self) -> Option<ContentHash> {
+        Some(self.winner()?.content.payload()?.hash)
     }
 
     /// The live version of that name.
@@ -120,8 +126,8 @@ impl Record {
 }
 
 /// The order of versions: the winner is the greatest.
-fn rank(version: &Version) -> (VersionId, &Content, &VectorClock) {
-    (version.id(), &version.content, &version.clock)
+fn rank(version: &Version) -> (bool, VersionId, &Content, &VectorClock) {
+    (version.origin.is_history() && !is_planted(Bug::HistoryOutranked), version.id(), &version.content, &version.clock)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
+use crate::conditional::{Decision, Subject};
 use crate::grant::ledger::LedgerEntry;
 use crate::history::disk::HistoryStore;
 use crate::history::memory::MemoryHistory;
@@ -108,6 +109,11 @@ pub trait Store {
     /// The ledger of grants; an empty one if the store keeps none.
     fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
         Ok(vec![])
+    }
+
+    /// A committed decision about conditional writes; none if the store keeps no history.
+    fn decision(&self, _subject: Subject) -> Result<Option<Decision>, StoreFault> {
+        Ok(None)
     }
 
     /// The message history; an empty one if the store keeps none.

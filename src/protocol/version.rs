@@ -100,7 +100,7 @@ pub struct Payload {
 pub struct Version {
     /// When it was written, on the hybrid clock of its origin.
     pub stamp: Stamp,
-    /// The node that wrote it.
+    /// The node that wrote it, or the history if it was a conditional write.
     pub origin: NodeId,
     /// The bytes, or a tombstone.
     pub content: Content,

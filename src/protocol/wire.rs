@@ -160,6 +160,13 @@ pub struct Rumors {
     pub suspicions: Vec<Suspicion>,
 }
 
+/// Records that a client wants to read at the receiver.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Show {
+    /// The records.
+    pub records: Vec<RecordEntry>,
+}
+
 /// The rules that a message must keep, besides being readable.
 pub trait Rules {
     /// Checks the numbers against the horizon, and all other rules.
@@ -217,6 +224,12 @@ fn validate_entries(entries: &[RecordEntry], bound: usize, horizon: Horizon) -> 
         }
     }
     Ok(())
+}
+
+impl Rules for Show {
+    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+        validate_entries(&self.records, MAX_RECORDS, horizon)
+    }
 }
 
 impl Rules for Rumors {

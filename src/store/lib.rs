@@ -58,7 +58,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::admission::{Credentials, Entry, Papers};
+use gossip_cdn_protocol::conditional::{Decision, Subject};
 use gossip_cdn_protocol::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey};
 use gossip_cdn_protocol::records::first_key;
 use gossip_cdn_protocol::signing::SecretKey;
@@ -451,6 +453,16 @@ impl Moment {
 }
 
 impl gossip_cdn_protocol::Store for Store {
+    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault> {
+        reading(|| {
+            self.shared
+                .view()?
+                .get(tables::DECISIONS, &tables::subject_bytes(subject))?
+                .map(|row| tables::from_json(row.value()))
+                .transpose()
+        })
+    }
+
     fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
         reading(|| self.shared.view()?.meta(tables::LEDGER)).map(Option::unwrap_or_default)
     }
@@ -567,13 +579,17 @@ impl Shared {
         reading(|| self.view()?.has(tables::PAYLOADS, &hash.0))
     }
 
-    /// Takes the payloads that waited for these records. From now on they are written with the records, even if their
-    /// pins are dropped.
+    /// Takes the payloads that waited for these records or conditional writes. From now on they are written with them,
+    /// even if their pins are dropped.
     fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<PayloadRow> {
         let versions = persist.records.iter().flat_map(|change| change.record.versions());
         let payloads = versions.filter_map(|version| version.content.payload());
-        let rows = payloads.filter_map(|payload| {
-            let (hash, bytes) = (payload.hash, self.pins.take_waiting(payload.hash)?);
+        let proposed = persist
+            .history
+            .iter()
+            .filter_map(|change| if let HistoryChange::Keep(message) = change { message.proposed_payload() } else { None });
+        let rows = payloads.map(|payload| payload.hash).chain(proposed).filter_map(|hash| {
+            let bytes = self.pins.take_waiting(hash)?;
             Some(PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), _pin: Pin::new(self, hash) })
         });
         rows.collect()

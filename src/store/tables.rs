@@ -9,6 +9,7 @@ pub(super) mod indexes;
 pub(super) mod rows;
 
 use bytes::Bytes;
+use gossip_cdn_protocol::conditional::Subject;
 use gossip_cdn_protocol::item::{KeyHash, RecordKey};
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
 use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
@@ -115,6 +116,10 @@ tables! {
     22 CHAIN: &[u8; 24] => &[u8; 32], "chain_v1";
     /// Live objects by owner, bucket and key: see [`super::objects`].
     23 OBJECTS: &[u8] => &[u8], "objects_v1";
+    /// Decisions about conditional writes by their subject, as JSON.
+    24 DECISIONS: &[u8] => &[u8], "decisions_v1";
+    /// The payloads of conditional writes in [`KEPT`]: the hash, and the key of the message there.
+    25 PROPOSED: &[u8; 73] => (), "proposed_v1";
 }
 
 fn put_into<K: Key, V: Value>(
@@ -217,6 +222,16 @@ pub(super) fn retained_by(key: &KeyBytes) -> (RetainedBytes, RetainedBytes) {
 
 fn waiting(key: &KeyBytes, wait: ContentHash) -> [u8; 56] {
     join(key, &wait.0)
+}
+
+/// The key of a decision.
+pub(super) fn subject_bytes(Subject { history, blob, request }: Subject) -> Vec<u8> {
+    [&history.0.as_bytes()[..], blob.0.as_bytes(), request.as_ref().map_or(&[][..], |request| &request.0)].concat()
+}
+
+/// The least and the greatest key of a proposed payload.
+pub(super) fn proposals_of(hash: ContentHash) -> ([u8; 73], [u8; 73]) {
+    (join(&hash.0, &[0; 41]), join(&hash.0, &[u8::MAX; 41]))
 }
 
 /// Decodes a value that is stored as JSON.

@@ -39,13 +39,14 @@ export function messagesView(place) {
   }
 
   /** A cursor names a place in this node's order and the node; so the newest page begins a page before the end. */
-  async function page(before) {
-    const from = Math.max(0, before - PAGE);
+  async function page(before, size = PAGE) {
+    const from = Math.max(0, before - size);
     if (before <= 0) return [];
     const answer = await read(`/messages?limit=${before - from}${from > 0 ? `&after=${from}.${me}` : ''}`);
     first = from;
     earlier.hidden = from === 0;
-    return answer.messages;
+    // Conditional writes have places too, but the node does not show them.
+    return answer.messages.length ? answer.messages : page(from, Math.min(2 * size, 1000));
   }
 
   async function load() {

@@ -32,6 +32,7 @@ mod keys;
 mod lan;
 mod links;
 mod lists;
+mod locks;
 mod messages;
 mod middleman;
 mod network;

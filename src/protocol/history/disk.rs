@@ -73,7 +73,8 @@ pub enum HistoryChange {
     /// This node belongs to that history from here on. Its own undelivered messages follow, with new numbers, as
     /// [`HistoryChange::Keep`].
     Join(Founding),
-    /// Stores a message that is not delivered here yet: a causal one, or one of this node's own ordered ones.
+    /// Stores a message that is not delivered here yet: a causal one, or one of this node's own ordered ones. The disk
+    /// keeps its [`Message::proposed_payload`] for as long.
     Keep(Message),
     /// Marks a stored message of this node's own as withheld: no other node gets it before [`HistoryChange::Release`].
     Withhold(MessageId),

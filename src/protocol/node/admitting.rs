@@ -26,7 +26,7 @@ pub(super) enum Informant {
 
 impl<S: Store> Node<S> {
     /// The key of the network, if it is closed.
-    pub(super) fn network(&self) -> Option<PublicKey> {
+    pub fn network(&self) -> Option<PublicKey> {
         self.credentials.as_ref().map(|credentials| credentials.papers.network)
     }
 

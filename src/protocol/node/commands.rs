@@ -31,6 +31,7 @@ impl<S: Store> Node<S> {
                     self.refuse_write(call, key, fault, out);
                 }
             }
+            Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
             Command::Introduce(address) => self.on_introduce(call, address, out),
@@ -55,13 +56,49 @@ impl<S: Store> Node<S> {
         if !self.may_write(blob) {
             return Ok(Err(WriteFault::OtherOwner));
         }
+        // No other node can write a new GUID, so this one can judge its condition alone.
+        if write.condition.is_some() && write.blob.is_some() {
+            return self.on_conditional_write(now, call, blob, write);
+        }
         let key = self.records.key(blob);
         let before = self.records.record(key)?;
-        let content = match new_content(&write, &before) {
+        let mut version = match self.new_version(now, key, &write, &before, self.id())? {
+            Ok(version) => version,
+            Err(fault) => return Ok(Err(fault)),
+        };
+        if let Some(credentials) = &self.credentials {
+            credentials.sign_version(blob, &mut version);
+        }
+        let replaced = before.winner().is_some_and(|winner| winner.content.payload().is_some());
+        let written = Written { blob, version: version.id(), payload: version.content.payload().cloned(), replaced, copies: 1 };
+        let mut record = before.clone();
+        let changed = record.insert(version);
+        debug_assert!(changed && record.versions().len() == 1, "a write covers everything it has seen");
+        if record_size(&record) > MAX_BYTES {
+            return Ok(Err(WriteFault::HistoryTooLong));
+        }
+        self.counters.writes += 1;
+        let write_after = Some((call, written, key, Copying { wanted: write.copies, timeout: write.timeout }));
+        self.persist_records(vec![(key, before, record)], true, After { write: write_after, ..After::default() }, out);
+        Ok(Ok(()))
+    }
+
+    /// The version by which `origin` does a write over the record `before`. The inner error is for the client.
+    pub(super) fn new_version(
+        &mut self,
+        now: Now,
+        key: RecordKey,
+        write: &Write,
+        before: &Record,
+        origin: NodeId,
+    ) -> Result<Result<Version, WriteFault>, StoreFault> {
+        let content = match new_content(write, before) {
             Ok(content) => content,
             Err(fault) => return Ok(Err(fault)),
         };
-        if let Err(fault) = content.fits(blob) {
+        if let Err(fault) = content.fits(key.blob)
+            && !is_planted(Bug::KeyUnchecked)
+        {
             return Ok(Err(WriteFault::Object(fault)));
         }
         // An upload brings its bytes, but a restored version must find them here: other nodes may delete them
@@ -81,32 +118,17 @@ impl<S: Store> Node<S> {
         if stamp >= Stamp::END {
             return Ok(Err(WriteFault::StampsExhausted));
         }
-        let origin = self.id();
         clock.include(origin, stamp);
         let restored = if let Change::Restore(version) = &write.change { before.version(*version) } else { None };
         let more = restored.map(|version| version.more.clone()).unwrap_or_default();
         let mut version = Version { stamp, origin, content, clock, more };
         version.compare_seconds(before.versions());
-        if let Some(credentials) = &self.credentials {
-            credentials.sign_version(blob, &mut version);
-        }
-        let replaced = before.winner().is_some_and(|winner| winner.content.payload().is_some());
-        let written = Written { blob, version: version.id(), payload: version.content.payload().cloned(), replaced, copies: 1 };
-        let mut record = before.clone();
-        let changed = record.insert(version);
-        debug_assert!(changed && record.versions().len() == 1, "a write covers everything it has seen");
-        if record_size(&record) > MAX_BYTES {
-            return Ok(Err(WriteFault::HistoryTooLong));
-        }
-        self.counters.writes += 1;
-        let write_after = Some((call, written, key, Copying { wanted: write.copies, timeout: write.timeout }));
-        self.persist_records(vec![(key, before, record)], true, After { write: write_after, ..After::default() }, out);
-        Ok(Ok(()))
+        Ok(Ok(version))
     }
 
     /// Refuses a write. The refusal reveals the state of the record. If that state includes a change of this node's own
     /// that the disk does not have yet, the refusal waits for that persist.
-    fn refuse_write(&mut self, call: ClientCall, key: Option<RecordKey>, fault: WriteFault, out: &mut Outbox) {
+    pub(super) fn refuse_write(&mut self, call: ClientCall, key: Option<RecordKey>, fault: WriteFault, out: &mut Outbox) {
         let reply = Reply::Write(Err(fault));
         let change = key.and_then(|key| self.records.own_change(key));
         match change.and_then(|token| self.after.get_mut(&token)) {
@@ -211,6 +233,7 @@ impl<S: Store> Node<S> {
         self.end_expelling(now, out);
         self.settle_copies(Instant(u64::MAX), out);
         self.conclude_sayings(out);
+        self.proposals.stop(out);
         self.retire(now, call, out);
     }
 
@@ -262,7 +285,7 @@ impl<S: Store> Node<S> {
 
 /// The new content of a blob whose record is `before`, or why the write is refused. The precondition is checked only if
 /// the write could succeed otherwise (RFC 9110 section 13.2.1).
-fn new_content(write: &Write, before: &Record) -> Result<Content, WriteFault> {
+pub(super) fn new_content(write: &Write, before: &Record) -> Result<Content, WriteFault> {
     let winner = before.winner();
     let content = match &write.change {
         Change::Put(payload) => Content::Payload(payload.clone()),
@@ -277,6 +300,6 @@ fn new_content(write: &Write, before: &Record) -> Result<Content, WriteFault> {
             Content::Payload(source.ok_or(WriteFault::NoSuchVersion)?.clone())
         }
     };
-    let live = winner.and_then(|winner| winner.content.payload()).map(|payload| payload.hash);
-    if write.expect.holds(live) { Ok(content) } else { Err(WriteFault::Unexpected(live)) }
+    let live = before.winning_hash();
+    if write.condition.as_ref().is_none_or(|condition| condition.holds(live)) { Ok(content) } else { Err(WriteFault::Unexpected(live)) }
 }

@@ -107,6 +107,7 @@ mod tests {
             address: "http://127.0.0.1:1".into(),
             bootstraps: vec![],
             heartbeats: true,
+            standalone: false,
             found: false,
             voters: 7,
             papers: None,

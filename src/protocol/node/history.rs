@@ -10,8 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::conditional::MEDIA_TYPE;
 use crate::history::disk::{Founding, HistoryChange};
-use crate::history::message::{Channel, MessageId};
+use crate::history::message::{Body, Channel, MessageId};
 use crate::history::replica::{Asked, Effect, Replica, World};
 use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::ids::NodeId;
@@ -83,6 +84,11 @@ impl Telling {
     /// Whether this node should meet others soon, because it is to found a history.
     pub(super) fn wants_company(&self) -> bool {
         self.founds.is_some()
+    }
+
+    /// This node is to found a history by then, with the nodes that it has met.
+    pub(super) fn found_at(&mut self, until: Instant) {
+        self.founds.get_or_insert(until);
     }
 
     /// When the next client's timeout passes.
@@ -176,6 +182,7 @@ impl<S: Store> Node<S> {
                 // Answers to calls about the old history say nothing about the new one.
                 self.calls.retain(|_, purpose| !matches!(purpose, Purpose::History(..)));
                 self.unanswered.clear();
+                self.proposals.abandon(out);
                 out.push(Output::Event(Event::HistoryJoined(founding)));
                 self.telling.apart.remove(&founding.id);
                 let adopting = self.telling.adopting.take();
@@ -242,6 +249,9 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_say(&mut self, now: Now, call: ClientCall, say: Say, out: &mut Outbox) {
+        if say.media_type == MEDIA_TYPE {
+            return out.push(Output::Reply(call, Reply::Say(Err(SayFault::Reserved))));
+        }
         if self.history.is_joining() && self.telling.held.len() < MAX_HELD {
             self.telling.held.push_back((call, say));
             return;
@@ -257,6 +267,12 @@ impl<S: Store> Node<S> {
             }
             Err(full) => out.push(Output::Reply(call, Reply::Say(Err(SayFault::Full(full))))),
         }
+    }
+
+    /// Sends a conditional write. Returns the name of its message, or `None` while too many messages wait.
+    pub(super) fn say_internally(&mut self, now: Now, body: Body, out: &mut Outbox) -> Option<MessageId> {
+        self.telling.urgent = true;
+        self.with_history(now, out, |replica, world, out| replica.on_local(world, Channel::Ordered, MEDIA_TYPE.into(), body, out)).ok()
     }
 
     pub(super) fn on_adopt(&mut self, now: Now, call: ClientCall, id: uuid::Uuid, out: &mut Outbox) {
@@ -342,7 +358,7 @@ impl<S: Store> Node<S> {
     /// A bootstrap node names this node the founder.
     pub(super) fn on_named(&mut self, now: Instant) {
         if self.membership.me().may_vote() {
-            self.telling.founds.get_or_insert(now + COMPANY);
+            self.telling.found_at(now + COMPANY);
         }
     }
 
@@ -369,7 +385,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Persists everything that the current input changed in the history.
-    pub(super) fn write_history(&mut self, out: &mut Outbox) {
+    pub(super) fn write_history(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
         let (persists, urgent) = (std::mem::take(&mut self.telling.persists), std::mem::take(&mut self.telling.urgent));
         if self.renounced.is_some() {
             // This core gives up its key, so its last changes are dropped and never reported. The next core begins with
@@ -378,10 +394,15 @@ impl<S: Store> Node<S> {
         } else if persists > 0 {
             let history = std::mem::take(&mut self.telling.changes);
             let may_wait = !urgent && history.iter().all(HistoryChange::may_wait);
-            let token = self.persist(Persist { history, may_wait, ..Persist::default() }, After::default(), out);
+            let token = Token(self.number());
+            let mut persist = Persist { token, history, may_wait, ..Persist::default() };
+            self.decide_delivered(now, &mut persist, out)?;
+            self.after.insert(token, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });
+            out.push(Output::Persist(persist));
             self.telling.under_way.push_back((token, persists));
         }
         self.telling.tell(out);
+        Ok(())
     }
 
     pub(super) fn history_status(&self, now: Now) -> HistoryStatus {

@@ -78,7 +78,7 @@ pub(super) fn ending(conflict: &Conflict) -> StoreFault {
 mod tests {
     use super::*;
     use crate::ids::{BlobId, ContentHash, NodeId, PublicKey};
-    use crate::io::{ClientCall, Command, Expect, PeerCall, Refusal, Reply, SayFault, WriteFault};
+    use crate::io::{ClientCall, Command, PeerCall, Refusal, Reply, SayFault, WriteFault};
     use crate::member::MemberState;
     use crate::memory::MemoryStore;
     use crate::node::{Config, Identity};
@@ -107,6 +107,7 @@ mod tests {
             address: member(1, 4, 1).address,
             bootstraps: vec!["http://b".into()],
             heartbeats: false,
+            standalone: false,
             found: false,
             voters: 7,
             papers: None,
@@ -179,7 +180,7 @@ mod tests {
     fn nothing_leaves_under_an_identity_that_was_given_up_and_whoever_waits_is_told() {
         let mut node = node();
         let timeout = std::time::Duration::from_secs(60);
-        let write = |copies| crate::io::Write { blob: None, change: put(), expect: Expect::Any, copies, timeout };
+        let write = |copies| crate::io::Write { blob: None, change: put(), condition: None, copies, timeout };
         let out = given(&mut node, 0, Input::Command(ClientCall(1), Command::Write(write(3))));
         let token = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.token) } else { None });
         given(&mut node, 0, Input::Command(ClientCall(2), Command::Introduce("http://127.0.0.1:5".into())));
@@ -207,7 +208,7 @@ mod tests {
     #[test]
     fn a_disk_that_refuses_while_the_identity_ends_stops_the_node_instead() {
         let mut node = node();
-        let write = crate::io::Write { blob: None, change: put(), expect: Expect::Any, copies: 1, timeout: Default::default() };
+        let write = crate::io::Write { blob: None, change: put(), condition: None, copies: 1, timeout: Default::default() };
         let out = given(&mut node, 0, Input::Command(ClientCall(1), Command::Write(write)));
         let token = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.token) } else { None });
         given(&mut node, 0, rumor(deleted(1, 5)));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::NodeId;
+use crate::ids::{BlobId, NodeId};
 use crate::io::{Event, Outbox, Output};
 use crate::item::RecordKey;
 use crate::node::{After, Node};
@@ -23,6 +23,8 @@ pub(super) enum Via {
     Given,
     Asked,
     Snapshot,
+    /// A client waits for them, as for a write at this node.
+    Shown,
 }
 
 impl<S: Store> Node<S> {
@@ -50,9 +52,9 @@ impl<S: Store> Node<S> {
         let entries: Vec<(RecordKey, RecordEntry)> = entries.into_iter().map(|entry| (self.records.key(entry.id), entry)).collect();
         let present = match via {
             Via::Snapshot => Present::scan(&entries, &self.records)?,
-            Via::Rumor | Via::Given | Via::Asked => Present::default(),
+            Via::Rumor | Via::Given | Via::Asked | Via::Shown => Present::default(),
         };
-        let is_behind = via != Via::Snapshot && self.records.store().is_behind();
+        let is_behind = !matches!(via, Via::Snapshot | Via::Shown) && self.records.store().is_behind();
         let (room, has_room) = (self.records.room(), !is_behind && self.records.has_room_on_disk(entries.len()));
         let mut changes: Vec<(RecordKey, Record, Record)> = Vec::with_capacity(entries.len().min(room));
         let mut met = BTreeSet::new();
@@ -82,15 +84,7 @@ impl<S: Store> Node<S> {
             let Some(record) = merged(ground, versions, self.credentials.is_some() && id.owner() != Some(OwnerId::FOUNDER)) else {
                 continue;
             };
-            for version in record.versions() {
-                if !self.clock.observe(now.wall, version.stamp) {
-                    self.counters.stamps_far_ahead += 1;
-                }
-            }
-            if record.versions().len() > before.versions().len().max(1) {
-                self.counters.conflicts += 1;
-                out.push(Output::Event(Event::Conflict(id)));
-            }
+            self.on_merged(now, id, &before, &record, out);
             changes.push((key, before, record));
         }
         let keys: Vec<RecordKey> = changes.iter().map(|(key, ..)| *key).collect();
@@ -108,7 +102,26 @@ impl<S: Store> Node<S> {
         Ok(keys)
     }
 
-    fn want_payloads(&mut self, now: Now, from: NodeId, changes: &[(RecordKey, Record, Record)], via: Via) -> Result<(), StoreFault> {
+    /// Follows the stamps of a record that has changed, and reports a new conflict.
+    pub(super) fn on_merged(&mut self, now: Now, id: BlobId, before: &Record, record: &Record, out: &mut Outbox) {
+        for version in record.versions() {
+            if !self.clock.observe(now.wall, version.stamp) {
+                self.counters.stamps_far_ahead += 1;
+            }
+        }
+        if record.versions().len() > before.versions().len().max(1) {
+            self.counters.conflicts += 1;
+            out.push(Output::Event(Event::Conflict(id)));
+        }
+    }
+
+    pub(super) fn want_payloads(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        changes: &[(RecordKey, Record, Record)],
+        via: Via,
+    ) -> Result<(), StoreFault> {
         for (key, _, record) in changes {
             for version in record.versions() {
                 let Content::Payload(payload) = &version.content else { continue };
@@ -131,7 +144,7 @@ impl<S: Store> Node<S> {
 /// Two records of acceptable size may merge into one that no node would accept. Then both nodes keep what they have
 /// until a new write covers it. But if guests can write the blob, a guest could use that to keep nodes apart. So there
 /// both nodes drop the same siblings, those that come last.
-fn merged(before: &Record, versions: Record, of_guests: bool) -> Option<Record> {
+pub(super) fn merged(before: &Record, versions: Record, of_guests: bool) -> Option<Record> {
     if before.winner().is_none() {
         // A record that was read is an antichain already.
         return Some(versions).filter(|record| record.winner().is_some() && wire::record_size(record) <= MAX_BYTES);

@@ -43,7 +43,8 @@ impl<S: Store> Node<S> {
         let mut genuine = Record::default();
         let is_new = |version: &&Version| !ours.covers(version) && Horizon::at(now.wall).reaches_easily(version.stamp);
         for version in theirs.versions().iter().filter(is_new) {
-            // News of the origin may be on its way. A later exchange brings the version again.
+            // News of the origin may be on its way. A later exchange brings the version again. A history is no
+            // member: this node takes its versions from the messages, which it can check.
             let Some(origin) = self.membership.member(version.origin) else { continue };
             if self.debt(now, from) >= allowance::REFUSED {
                 break;

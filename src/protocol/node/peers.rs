@@ -39,6 +39,10 @@ impl<S: Store> Node<S> {
                 self.on_history_call(now, from, call, *said, out)?;
                 return Ok(None);
             }
+            Request::Show(show) => {
+                self.on_show(now, from, call, show, out)?;
+                return Ok(None);
+            }
             Request::Exchange(digest) => Answer::Exchange(self.compare(now, from, digest)),
             Request::Cells(cells) => match self.served.cells(self.membership.account(from), &cells, now.instant) {
                 Ok(cells) => Answer::Cells(cells),
@@ -96,6 +100,7 @@ impl<S: Store> Node<S> {
             | Request::Cells(_)
             | Request::Members(_)
             | Request::Rumors(_)
+            | Request::Show(_)
             | Request::Receipts(_)
             | Request::Holds(_)
             | Request::Grants(_)
@@ -238,6 +243,7 @@ impl<S: Store> Node<S> {
             }
             (Purpose::History(peer, asked), Answer::History(answer)) => self.on_history_answer(now, peer, asked, *answer, out),
             (Purpose::Rumors(peer), Answer::Taken(_)) => self.spread.on_ended(peer, true),
+            (Purpose::Show(peer), Answer::Taken(_)) => self.visibility.on_ended(peer, true, out),
             (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.entries, out),
             (Purpose::Receipts(_), Answer::Taken(_)) => {}
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out),
@@ -265,6 +271,7 @@ impl<S: Store> Node<S> {
             Purpose::Snapshot(peer, asked) => self.on_no_snapshot(now, peer, asked, &fault),
             Purpose::History(peer, asked) => self.unanswered.push((peer, asked)),
             Purpose::Rumors(peer) => self.spread.on_ended(peer, false),
+            Purpose::Show(peer) => self.visibility.on_ended(peer, false, out),
             Purpose::Holds(_, call) => self.on_search_answer(call, None, out),
             Purpose::Introduction(address, call) => self.on_introduced(now, &address, call, Err(fault), out),
             Purpose::Join(address) => self.contacts.on_join_ended(&address, false, now.instant, &mut self.rng),
@@ -309,6 +316,7 @@ impl<S: Store> Node<S> {
             | Purpose::History(..)
             | Purpose::Receipts(_)
             | Purpose::Holds(..)
+            | Purpose::Show(_)
             | Purpose::Grants(_)
             | Purpose::Warning(_)
             | Purpose::Introduction(..)
@@ -333,6 +341,7 @@ impl Purpose {
             | Self::Vouch(peer, _)
             | Self::Warning(peer)
             | Self::Rumors(peer)
+            | Self::Show(peer)
             | Self::Receipts(peer)
             | Self::Grants(peer)
             | Self::Holds(peer, _) => Some(*peer),

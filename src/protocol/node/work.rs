@@ -40,7 +40,9 @@ impl<S: Store> Node<S> {
         self.exchange(now, out);
         self.take_snapshot(now, out);
         self.reconcile(now, out)?;
+        self.propose_writes(now, out)?;
         self.keep_history(now, out);
+        self.show_records(now, out)?;
         self.refill(now)?;
         self.start_transfers(now, out)?;
         self.settle_receipts(out)?;

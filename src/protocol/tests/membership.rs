@@ -56,6 +56,7 @@ impl Played {
             address: member(1).address,
             bootstraps: vec![],
             heartbeats: false,
+            standalone: false,
             found: false,
             voters: 7,
             papers: None,
@@ -113,6 +114,7 @@ impl Played {
             | Request::Rumors(_)
             | Request::Receipts(_)
             | Request::Holds(_)
+            | Request::Show(_)
             | Request::Grants(_)
             | Request::Snapshot(_)
             | Request::History(_) => Answer::Taken(Taken {}),

@@ -87,6 +87,7 @@ fn asked_for(each: Option<u64>) -> usize {
         address: member(1).address,
         bootstraps: vec![],
         heartbeats: false,
+        standalone: false,
         found: false,
         voters: 7,
         papers: None,

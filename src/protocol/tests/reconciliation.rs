@@ -59,6 +59,7 @@ impl Side {
             address: member(n).address,
             bootstraps: vec![],
             heartbeats: false,
+            standalone: false,
             found: false,
             voters: 7,
             papers: None,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     BULK_CALL, BadBody, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest,
     MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, Receipts, RecordsAnswer, RecordsRequest, Rules, Rumors,
-    SMALL_CALL, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
+    SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
 use crate::history::talk::{HistoryAnswer, HistoryCall};
 use crate::horizon::Horizon;
@@ -127,6 +127,8 @@ calls! {
         Members(MembersRequest) -> Members, "members", BULK_CALL, "members";
         /// Fresh records, pushed.
         Rumors(Rumors) -> Taken, "rumors", BULK_CALL, "rumor";
+        /// Fresh records. The receiver answers when its readers see them.
+        Show(Show) -> Taken, "show", SMALL_CALL, "rumor";
         /// Versions that the sender holds durably, payload included. The receiver asked for these receipts.
         Receipts(Receipts) -> Taken, "receipts", BULK_CALL, "rumor";
         /// Does the receiver hold this payload durably?
@@ -153,7 +155,7 @@ calls! {
         Records(RecordsAnswer);
         /// To [`Request::Members`].
         Members(MemberList);
-        /// To [`Request::Rumors`] and [`Request::Receipts`]: accepted.
+        /// To [`Request::Rumors`], [`Request::Show`] and [`Request::Receipts`]: accepted.
         Taken(Taken);
         /// To [`Request::Holds`].
         Holds(HoldsAnswer);

@@ -4,15 +4,16 @@
 //!    batch, and the store writes nothing more until it is reopened.
 //! 2. When the node joins its first history, the rows under the nil id are removed. The commit with [`HistoryChange::Join`]
 //!    brings their messages again.
+//! 3. A kept conditional write of the current history claims its payload.
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, Place};
 use gossip_cdn_protocol::history::epoch::Epoch;
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Accepted, Batch, Entry};
+use gossip_cdn_protocol::{ContentHash, NodeId};
 use redb::Error;
 use uuid::Uuid;
 
@@ -43,6 +44,8 @@ pub(crate) struct Changing {
     last: BTreeMap<(NodeId, Channel), u64>,
     /// The slot decided or delivered last.
     at: Option<Slot>,
+    /// Payloads that a kept message has ceased to claim.
+    pub(crate) released: Vec<ContentHash>,
 }
 
 struct Slot {
@@ -60,7 +63,7 @@ impl Changing {
 
     fn open(rows: &Changes, id: Uuid) -> Result<Self, Error> {
         let state = rows.get(tables::HISTORIES, id.as_bytes())?.map(|row| tables::from_json(row.value())).transpose()?;
-        Ok(Self { id, state: state.unwrap_or_default(), last: BTreeMap::new(), at: None })
+        Ok(Self { id, state: state.unwrap_or_default(), last: BTreeMap::new(), at: None, released: Vec::new() })
     }
 
     /// Writes the remaining rows, after the last change.
@@ -77,7 +80,11 @@ impl Changing {
         match change {
             HistoryChange::Join(founding) => self.join(rows, founding)?,
             HistoryChange::Keep(message) => {
-                rows.insert_bytes(tables::KEPT, &rows::name(self.id, message.id), rows::message_row(message).into());
+                let name = rows::name(self.id, message.id);
+                rows.insert_bytes(tables::KEPT, &name, rows::message_row(message).into());
+                if let Some(hash) = message.proposed_payload() {
+                    rows.insert(tables::PROPOSED, &tables::join(&hash.0, &name), ());
+                }
             }
             HistoryChange::Withhold(id) => _ = self.state.withheld.insert(*id),
             HistoryChange::Release => self.release(rows)?,
@@ -109,6 +116,11 @@ impl Changing {
         rows.insert(tables::META, tables::HISTORY, tables::to_json(&[], &founding.id)?.as_slice());
         *self = Self::open(rows, founding.id)?;
         self.state.founding = Some(*founding);
+        let proposed: Vec<_> = rows.range(tables::PROPOSED, ..)?.map(|row| Ok(*row?.0.value())).collect::<Result<_, Error>>()?;
+        for key in &proposed {
+            rows.remove(tables::PROPOSED, key);
+            self.released.push(ContentHash(tables::halves::<32, 41>(key).0));
+        }
         Ok(())
     }
 
@@ -123,10 +135,15 @@ impl Changing {
         Ok(())
     }
 
-    fn keep_no_more(&self, rows: &mut Changes, id: MessageId) -> Result<(), Error> {
+    fn keep_no_more(&mut self, rows: &mut Changes, id: MessageId) -> Result<(), Error> {
         let name = rows::name(self.id, id);
-        if rows.has(tables::KEPT, &name)? {
-            rows.remove(tables::KEPT, &name);
+        let Some(row) = rows.get(tables::KEPT, &name)? else { return Ok(()) };
+        rows.remove(tables::KEPT, &name);
+        if id.channel == Channel::Ordered
+            && let Some(hash) = rows::message_of(row.value())?.proposed_payload()
+        {
+            rows.remove(tables::PROPOSED, &tables::join(&hash.0, &name));
+            self.released.push(hash);
         }
         Ok(())
     }

@@ -4,7 +4,8 @@
 //! 2. A record claims a payload if a live version names it. It also claims the payload of a covered version until the
 //!    bytes of the version that covers it are here. A tombstone has no bytes, so it ends the claim at once.
 //! 3. A payload is here or missing, never both. It is missing exactly if a live version names it and it is not here.
-//! 4. A payload that no record claims is removed in the commit in which it lost its last claim or its last pin.
+//! 4. A payload that no record claims is removed in the commit in which it lost its last claim or its last pin. A
+//!    conditional write of this node claims its payload until it is decided.
 //! 5. A damaged copy does not count as here. If a live version names the payload, that claim stays and the payload is
 //!    missing. Claims that only retained it are removed.
 //! 6. The counters match the tables after every commit.
@@ -111,6 +112,10 @@ impl<'pins> Batch<'pins> {
                 None => self.history.insert(Changing::current(&self.rows)?),
             };
             history.apply(&mut self.rows, change)?;
+            self.candidates.extend(history.released.drain(..));
+        }
+        for (subject, decision) in &persist.decisions {
+            self.rows.insert(tables::DECISIONS, &tables::subject_bytes(*subject), tables::to_json(&[], decision)?.as_slice());
         }
         Ok(())
     }
@@ -254,6 +259,11 @@ impl<'pins> Batch<'pins> {
         Ok(self.rows.range(tables::OWNERS, &first..=&last)?.next().transpose()?.is_some())
     }
 
+    fn is_proposed(&self, hash: ContentHash) -> Result<bool, Error> {
+        let (first, last) = tables::proposals_of(hash);
+        Ok(self.rows.range(tables::PROPOSED, &first..=&last)?.next().transpose()?.is_some())
+    }
+
     fn named_size(&self, key: &KeyBytes, hash: ContentHash) -> Result<u64, Error> {
         let record = self.rows.get(tables::RECORDS, key)?.map(|row| encoding::record_of(row.value())).transpose()?;
         Ok(record.and_then(|record| named(&record).get(&hash).copied()).unwrap_or_default())
@@ -346,7 +356,7 @@ impl<'pins> Batch<'pins> {
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
         for hash in std::mem::take(&mut self.candidates) {
             let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { continue };
-            if self.is_claimed(hash)? {
+            if self.is_claimed(hash)? || self.is_proposed(hash)? {
                 continue;
             }
             if !self.pins.condemn(hash) {

@@ -388,6 +388,11 @@ impl Answer {
 
 /// Sends a request and reads the whole answer, whatever its status.
 pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Answer {
+    try_send(method, url, headers, body).unwrap_or_else(|fault| panic!("{method} {url}: {fault}"))
+}
+
+/// The same to a server that may be gone.
+pub fn try_send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Result<Answer, ureq::Error> {
     let agent: ureq::Agent = ureq::Agent::config_builder()
         .http_status_as_error(false)
         .timeout_global(Some(PATIENCE))
@@ -403,9 +408,9 @@ pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8
         Some(body) => agent.run(request.body(body).unwrap()),
         None => agent.run(request.body(()).unwrap()),
     };
-    let (parts, mut body) = response.unwrap_or_else(|fault| panic!("{method} {url}: {fault}")).into_parts();
-    let body = body.with_config().limit(1 << 30).read_to_vec().unwrap();
-    Answer { status: parts.status.as_u16(), headers: parts.headers, body }
+    let (parts, mut body) = response?.into_parts();
+    let body = body.with_config().limit(1 << 30).read_to_vec()?;
+    Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
 }
 
 /// Sends bytes as they are and reads until the server closes the connection or nothing comes for two seconds.

@@ -15,11 +15,12 @@
 //! 9. A node gives up its key only if the key is not its own alone or its disk forgot something. After that it writes
 //!    nothing under the old key.
 //!
-//! [`memory`] says how these rules change when disks are copied or put back.
+//! [`memory`] says how these rules change when disks are copied or put back. [`conditional`] has further ones.
 //!
 //! In the end every node has exactly those durable versions of every blob that no durable version covers, with their
 //! bytes, and nothing else.
 
+mod conditional;
 mod memory;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +73,7 @@ pub(crate) struct Checker {
     /// The greatest incarnation of each node that is on a disk.
     issued: BTreeMap<NodeId, u64>,
     memory: Memory,
+    contests: conditional::Contests,
     /// The payloads that wild blobs have named. A node may keep them.
     wild: BTreeSet<ContentHash>,
     now: u64,
@@ -137,6 +139,10 @@ impl Checker {
             if version.origin.0 == own && !held && anew {
                 self.on_made(host, blob, version, writing);
             }
+            if version.origin.is_history() && !self.is_known(blob, version) {
+                self.on_decided(blob, version);
+            }
+            self.check_place(host, blob, version);
             let known = self.is_known(blob, version);
             self.require(known, || format!("n{host} has version {version:?} of {blob}, which nobody wrote"));
         }
@@ -147,8 +153,9 @@ impl Checker {
         for (n, version) in record.versions().iter().enumerate() {
             let covered = record.versions().iter().any(|other| self.covers_there(blob, other, version));
             self.require(!covered, || format!("n{host} keeps version {} of {blob}, which another there covers", version.id()));
+            let rank = |version: &Version| (version.origin.is_history(), version.id());
             let ordered = n == 0
-                || record.versions()[n - 1].id() > version.id()
+                || rank(&record.versions()[n - 1]) > rank(version)
                 || record.versions()[n - 1].id() == version.id() && self.memory.has_twin(blob, version.id());
             self.require(ordered, || format!("n{host} orders the versions of {blob} in another way"));
         }
@@ -217,7 +224,7 @@ impl Checker {
         let Some(versions) = self.made.get_mut(&change.key.blob) else { return };
         for version in change.record.versions() {
             let twin = self.memory.has_twin(change.key.blob, version.id());
-            if let Some(made) = versions.get_mut(&version.id()).filter(|made| made.host == host || twin) {
+            if let Some(made) = versions.get_mut(&version.id()).filter(|made| made.host == host || twin || version.origin.is_history()) {
                 made.durable = true;
             }
             self.memory.on_durable(change.key.blob, version.id());
@@ -228,7 +235,8 @@ impl Checker {
     pub(crate) fn on_sent(&mut self, host: usize, entries: &[RecordEntry]) {
         for entry in entries.iter().filter(|entry| !is_wild(entry.id)) {
             for version in entry.versions.versions() {
-                let durable = self.made(entry.id, version.id()).is_some_and(|made| made.durable);
+                // A majority has the message of a conditional write.
+                let durable = version.origin.is_history() || self.made(entry.id, version.id()).is_some_and(|made| made.durable);
                 let known = self.is_known(entry.id, version);
                 self.require(known, || format!("n{host} sends version {version:?} of {}, which nobody wrote", entry.id));
                 self.require(durable, || format!("n{host} sends version {} of {} before it is durable", version.id(), entry.id));
@@ -341,6 +349,7 @@ impl Checker {
         // The bytes of a covered version stay until the bytes of the covering version arrive.
         named.extend(waiting.iter().filter_map(|blob| self.made.get(blob)).flat_map(|versions| versions.values().filter_map(Made::hash)));
         named.extend(&self.wild);
+        named.extend(&platter.proposed);
         if let Some(hash) = platter.unfounded() {
             return Some(format!("n{host} says that the bytes {hash} are here, and has no file of them"));
         }

@@ -3,12 +3,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{Change, Expect, Write};
+use gossip_cdn_protocol::conditional::Condition;
+use gossip_cdn_protocol::io::{Change, Write};
+use gossip_cdn_protocol::object::Object;
+use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, ContentHash, Payload, Record, Sha256Digest, VersionId};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use crate::disk::Bytes;
+
+/// The bucket of all keys.
+const BUCKET: &str = "bucket";
+/// The keys that random writes go to.
+const KEYS: [&str; 3] = ["a", "a/b", "c"];
+
+/// The GUID of a key.
+pub fn key(name: &str) -> BlobId {
+    BlobId::of_key(OwnerId::FOUNDER, BUCKET, name)
+}
 
 /// A client's request to a node.
 #[derive(Debug, Clone)]
@@ -33,6 +46,35 @@ impl Wish {
         Self::of(blob, Change::Put(payload), Some(bytes))
     }
 
+    /// The same under a key.
+    pub fn put_key(name: &str, seed: u64, size: u64) -> Self {
+        Self::put(Some(key(name)), seed, size).placed(name)
+    }
+
+    fn placed(mut self, name: &str) -> Self {
+        if let Change::Put(payload) = &mut self.write.change {
+            payload.object = Some(Box::new(Object::new(BUCKET, name)));
+        }
+        self
+    }
+
+    /// Only if the winner has that payload, or none.
+    pub fn over(mut self, expected: Option<ContentHash>) -> Self {
+        self.write.condition = Some(Condition::new(move |winner| winner == expected));
+        self
+    }
+
+    /// As an attempt of the conditional request with that name.
+    pub fn named(mut self, name: &str) -> Self {
+        self.write.condition.iter_mut().for_each(|condition| condition.name = Some(name.to_owned()));
+        self
+    }
+
+    /// The hash of the bytes that it stores.
+    pub fn hash(&self) -> Option<ContentHash> {
+        self.bytes.map(Bytes::hash)
+    }
+
     /// To delete `blob`.
     pub fn delete(blob: BlobId) -> Self {
         Self::of(Some(blob), Change::Delete, None)
@@ -44,7 +86,7 @@ impl Wish {
     }
 
     fn of(blob: Option<BlobId>, change: Change, bytes: Option<Bytes>) -> Self {
-        let write = Write { blob, change, expect: Expect::Any, copies: 1, timeout: Duration::ZERO };
+        let write = Write { blob, change, condition: None, copies: 1, timeout: Duration::ZERO };
         Self { write, bytes }
     }
 
@@ -69,11 +111,17 @@ const WRITES_PER_BLOB: u64 = 8;
 impl Client {
     /// From now on the clients know that blob.
     pub(crate) fn learn(&mut self, blob: BlobId) {
-        self.blobs.insert(blob);
+        // `choose` knows the keys that it may write.
+        if !blob.is_of_key() {
+            self.blobs.insert(blob);
+        }
     }
 
     /// A blob to write to; `None` for a new one.
     pub(crate) fn choose(&self, rng: &mut ChaCha8Rng) -> Option<BlobId> {
+        if rng.random_ratio(1, 5) {
+            return Some(key(KEYS[rng.random_range(0..KEYS.len())]));
+        }
         let new = self.blobs.is_empty() || rng.random_ratio(1, u32::try_from(WRITES_PER_BLOB).unwrap_or(1));
         if new { None } else { self.blobs.iter().nth(rng.random_range(0..self.blobs.len())).copied() }
     }
@@ -90,7 +138,20 @@ impl Client {
             (Some(blob), 3..5) if !live.is_empty() => Wish::restore(blob, live[rng.random_range(0..live.len())].id()),
             (blob, _) => Wish::put(blob, seed, size),
         };
-        wish.write.expect = expectation(record, rng);
+        if let Some(name) = KEYS.into_iter().find(|name| blob == Some(key(name))) {
+            // Now and then a client writes the GUID of a key without that key.
+            wish = match rng.random_range(0..12) {
+                0 => wish,
+                1 => wish.placed("another"),
+                _ => wish.placed(name),
+            };
+        }
+        wish = match rng.random_range(0..10) {
+            0 => wish.over(record.winning_hash()),
+            1 => wish.over(None),
+            2 => wish.over(Some(ContentHash([7; 32]))),
+            _ => wish,
+        };
         if rng.random_ratio(1, 4) {
             wish = wish.copies(rng.random_range(2..5), Duration::from_millis(rng.random_range(100..8000)));
         }
@@ -101,14 +162,4 @@ impl Client {
 /// The size of the clients' payload with that number.
 pub(crate) fn size_of(seed: u64) -> u64 {
     if seed.is_multiple_of(5) { 1 << 20 } else { 100 + seed }
-}
-
-fn expectation(record: &Record, rng: &mut ChaCha8Rng) -> Expect {
-    let winner = record.winner().and_then(|winner| winner.content.payload()).map(|payload| payload.hash);
-    match rng.random_range(0..10) {
-        0 => winner.map_or(Expect::Absent, Expect::Hash),
-        1 => Expect::Absent,
-        2 => Expect::Hash(ContentHash([7; 32])),
-        _ => Expect::Any,
-    }
 }

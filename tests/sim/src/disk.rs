@@ -7,7 +7,7 @@
 //! 2. Reads see only what is committed. A payload is here when its row is.
 //! 3. A payload belongs to the live versions that name it, and to the covered versions whose covering bytes are not
 //!    here yet. A row that belongs to no version is removed in the same commit, unless an upload pins it. Files without
-//!    rows are removed at a start.
+//!    rows are removed at a start. A conditional write keeps its payload until it is decided.
 //!
 //! Payload bytes are not stored. A [`Bytes`] stands for them, and its hash is computed from it, so that wrong bytes are
 //! noticed.
@@ -17,9 +17,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::rc::Rc;
 
+use gossip_cdn_protocol::conditional::{Decision, Subject};
 use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::history::chain::Link;
-use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
+use gossip_cdn_protocol::history::disk::{HistoryChange, HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::memory::MemoryHistory;
 use gossip_cdn_protocol::history::message::{Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
@@ -97,6 +98,9 @@ pub(crate) struct Platter {
     contacts: Vec<String>,
     ledger: Vec<LedgerEntry>,
     history: MemoryHistory,
+    decisions: BTreeMap<Subject, Decision>,
+    /// The payloads of the conditional writes that the history keeps undelivered.
+    pub(crate) proposed: BTreeSet<ContentHash>,
     incarnation: u64,
     /// Number of uploads that pin each payload; in memory only.
     pins: BTreeMap<ContentHash, usize>,
@@ -126,6 +130,9 @@ impl Platter {
                 }
             }
             Queued::Persist(persist) => {
+                let kept =
+                    |change: &HistoryChange| if let HistoryChange::Keep(message) = change { message.proposed_payload() } else { None };
+                self.proposed.extend(persist.history.iter().filter_map(kept));
                 for change in &persist.records {
                     let before = self.record(change.key).versions().to_vec();
                     let unknown = change.record.versions().iter().filter(|version| !before.contains(version));
@@ -141,6 +148,13 @@ impl Platter {
                     self.members.insert(member.id, member.clone());
                 }
                 persist.history.iter().cloned().for_each(|change| self.history.apply(change));
+                self.decisions.extend(persist.decisions.iter().copied());
+                if !self.proposed.is_empty()
+                    && persist.history.iter().any(|change| !matches!(change, HistoryChange::Keep(_) | HistoryChange::Accept(..)))
+                {
+                    let proposed = self.history.kept().filter_map(Message::proposed_payload).collect();
+                    std::mem::replace(&mut self.proposed, proposed).into_iter().for_each(|hash| self.settle(hash));
+                }
                 self.incarnation = persist.incarnation.unwrap_or(0).max(self.incarnation);
                 if let Some(ledger) = &persist.ledger {
                     self.ledger.clone_from(ledger);
@@ -230,7 +244,9 @@ impl Platter {
             None => {
                 self.missing.remove(&hash);
                 self.owners.remove(&hash);
-                let claimed = self.pins.contains_key(&hash) || self.retained.values().any(|retained| hashes(retained).contains(&hash));
+                let claimed = self.pins.contains_key(&hash)
+                    || self.proposed.contains(&hash)
+                    || self.retained.values().any(|retained| hashes(retained).contains(&hash));
                 if let Some(size) = self.rows.get(&hash).copied().filter(|_| !claimed) {
                     self.rows.remove(&hash);
                     self.payload_bytes -= size;
@@ -345,6 +361,10 @@ fn hashes(versions: &[Version]) -> Vec<ContentHash> {
 pub(crate) struct View(Rc<RefCell<Platter>>);
 
 impl Store for View {
+    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault> {
+        Ok(self.0.borrow().decisions.get(&subject).copied())
+    }
+
     fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
         Ok(self.0.borrow().ledger.clone())
     }

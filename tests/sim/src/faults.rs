@@ -248,6 +248,18 @@ impl Plan {
         plan
     }
 
+    /// The same for a short seed about a lock, which relies on disks that remember and on one history. Some faults must
+    /// be sure to act within seconds.
+    pub(crate) fn draw_for_locks(rng: &mut ChaCha8Rng) -> Self {
+        let mut plan = Self::draw_for_owners(rng);
+        while !(plan.has(FaultKind::Reorder) && plan.has(FaultKind::Duplicate)) {
+            plan = Self::draw_for_owners(rng);
+        }
+        plan.on.remove(&FaultKind::Flood);
+        plan.on.extend([FaultKind::ClockSkew, FaultKind::CrashLosing]);
+        plan
+    }
+
     pub(crate) fn has(&self, kind: FaultKind) -> bool {
         self.on.contains(&kind)
     }

@@ -38,7 +38,7 @@ pub mod story;
 pub mod transcript;
 pub mod world;
 
-pub use client::Wish;
+pub use client::{Wish, key};
 pub use faults::Cpu;
 pub use meter::Report;
 pub use network::Latency;

@@ -27,12 +27,15 @@ struct Arguments {
     /// How many nodes there are at the beginning; drawn from 5 to 9 if not given.
     #[arg(long)]
     nodes: Option<usize>,
-    /// How many simulated seconds faults last.
-    #[arg(long, default_value_t = 60)]
-    seconds: u64,
-    /// How many writes are tried.
-    #[arg(long, default_value_t = 150)]
-    writes: u64,
+    /// How many simulated seconds faults last [default: 60, with --locks 12]
+    #[arg(long)]
+    seconds: Option<u64>,
+    /// How many random writes are tried [default: 150, with --locks 16]
+    #[arg(long)]
+    writes: Option<u64>,
+    /// Run short seeds of three or four nodes, in which clients compete for a lock.
+    #[arg(long)]
+    locks: bool,
     /// Close the network, and give up to a third of its nodes to a hostile owner.
     #[arg(long)]
     owners: bool,
@@ -152,12 +155,14 @@ impl Arguments {
         if let Some(nodes) = self.nodes {
             replay += &format!(" --nodes {nodes}");
         }
-        let (seconds, writes) = (Settings::default().seconds, Settings::default().writes);
-        if self.seconds != seconds {
-            replay += &format!(" --seconds {}", self.seconds);
+        if let Some(seconds) = self.seconds {
+            replay += &format!(" --seconds {seconds}");
         }
-        if self.writes != writes {
-            replay += &format!(" --writes {}", self.writes);
+        if let Some(writes) = self.writes {
+            replay += &format!(" --writes {writes}");
+        }
+        if self.locks {
+            replay += " --locks";
         }
         if self.owners {
             replay += " --owners";
@@ -178,10 +183,12 @@ fn main() -> io::Result<ExitCode> {
         Some(Command::Figures { figures }) => return measure(figures),
         None => {}
     }
+    let usual = if arguments.locks { Settings::of_locks() } else { Settings::default() };
     let settings = Settings {
         nodes: arguments.nodes,
-        seconds: arguments.seconds,
-        writes: arguments.writes,
+        seconds: arguments.seconds.unwrap_or(usual.seconds),
+        writes: arguments.writes.unwrap_or(usual.writes),
+        locks: arguments.locks,
         owners: arguments.owners,
         plant: arguments.plant,
         trace: arguments.trace,

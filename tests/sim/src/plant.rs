@@ -20,7 +20,7 @@ pub const ENOUGH: u64 = 500;
 const AT_ONCE: usize = 2;
 
 /// The bugs that show only where an owner is hostile.
-const AMONG_OWNERS: [Bug; 7] = [
+const AMONG_OWNERS: [Bug; 9] = [
     Bug::ClaimUnchecked,
     Bug::SlanderBelieved,
     Bug::VersionUnchecked,
@@ -28,6 +28,19 @@ const AMONG_OWNERS: [Bug; 7] = [
     Bug::ReaderBelieved,
     Bug::GuestCountedTwice,
     Bug::FirstSizeKept,
+    Bug::ProposerUnchecked,
+    Bug::SealUnchecked,
+];
+
+/// The bugs that show soonest where clients compete for a lock.
+const AMONG_LOCKS: [Bug; 7] = [
+    Bug::JudgedAlone,
+    Bug::DecisionNotSaved,
+    Bug::RequestForgotten,
+    Bug::HistoryOutranked,
+    Bug::ProposedEarly,
+    Bug::VisibleEarly,
+    Bug::KeyUnchecked,
 ];
 
 /// A bug put in on purpose.
@@ -118,7 +131,8 @@ impl Plant {
     /// The first seed that notices the bug, and the failure; `None` if [`ENOUGH`] seeds do not notice it.
     pub fn caught(self) -> Option<(u64, String)> {
         let owners = self.of_core().is_some_and(|bug| AMONG_OWNERS.contains(&bug));
-        let settings = Settings { plant: Some(self), owners, ..Settings::default() };
+        let locks = self.of_core().is_some_and(|bug| AMONG_LOCKS.contains(&bug));
+        let settings = Settings { plant: Some(self), owners, ..if locks { Settings::of_locks() } else { Settings::default() } };
         // An invalid seed has noticed nothing: too little happened in it.
         let noticed = |outcome: Outcome| Some((outcome.seed, outcome.failure.filter(|failure| !failure.starts_with("invalid"))?));
         (1..=ENOUGH).step_by(AT_ONCE).find_map(|first| swarm(first, AT_ONCE as u64, &settings, AT_ONCE).into_iter().find_map(noticed))

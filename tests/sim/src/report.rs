@@ -31,7 +31,12 @@ pub struct Outcome {
 
 /// Runs one seed.
 pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
-    let mut world = World::new(seed, settings.clone(), if settings.owners { Plan::draw_for_owners } else { Plan::draw });
+    let plan = match (settings.locks, settings.owners) {
+        (true, _) => Plan::draw_for_locks,
+        (false, true) => Plan::draw_for_owners,
+        (false, false) => Plan::draw,
+    };
+    let mut world = World::new(seed, settings.clone(), plan);
     // A core that breaks its own assertions is a finding like any other. It must not end the other seeds.
     let ran = std::panic::catch_unwind(AssertUnwindSafe(|| world.swarm()));
     let broken = ran.err().map(|panic| {

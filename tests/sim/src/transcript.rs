@@ -84,6 +84,7 @@ impl Transcript {
                 format!("receipts [{}]", each.collect::<Vec<_>>().join(" "))
             }
             Request::Grants(grants) => format!("{} grants", grants.entries.len()),
+            Request::Show(show) => format!("show [{}]", self.entries(&show.records)),
             Request::Holds(holds) => format!("holds {}?", hash(holds.hash)),
             Request::Probe(probe) => format!("probe {}", self.node(probe.id)),
             Request::Snapshot(asked) => {

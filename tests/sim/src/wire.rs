@@ -29,6 +29,7 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Rumors(body) => survives(request, body),
         Request::Receipts(body) => survives(request, body),
         Request::Grants(body) => survives(request, body),
+        Request::Show(body) => survives(request, body),
         Request::Holds(body) => survives(request, body),
         Request::Probe(body) => survives(request, body),
         Request::Snapshot(body) => survives(request, body),
@@ -93,6 +94,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
     match request {
         Request::Records(records) => Said { entries: Some(&mut records.give), ..Said::default() },
         Request::Rumors(rumors) => Said { entries: Some(&mut rumors.records), members: Some(&mut rumors.members), ..Said::default() },
+        Request::Show(show) => Said { entries: Some(&mut show.records), ..Said::default() },
         Request::Members(list) => Said { members: Some(&mut list.members), ..Said::default() },
         Request::Receipts(receipts) => Said { receipts: receipts.receipts.clone(), ..Said::default() },
         Request::Exchange(_)

@@ -10,12 +10,14 @@ mod events;
 mod folders;
 mod forging;
 mod host;
+mod locks;
 mod looks;
 mod lying;
 mod messages;
 mod model;
 mod owners;
 mod perform;
+mod promises;
 mod rot;
 mod swarm;
 
@@ -151,6 +153,7 @@ pub struct World {
     transcript: Transcript,
     /// Replies that no client has looked at yet.
     replies: BTreeMap<ClientCall, Reply>,
+    promises: BTreeMap<ClientCall, promises::Promise>,
     tried: u64,
     /// Milliseconds by which all wall clocks jumped ahead together.
     leaped: i64,
@@ -208,6 +211,7 @@ impl World {
             client: Client::default(),
             tally: Tally::default(),
             replies: BTreeMap::new(),
+            promises: BTreeMap::new(),
             tried: 0,
             leaped: 0,
             flood: 0,

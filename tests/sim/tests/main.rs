@@ -3,6 +3,7 @@
 mod base;
 mod broadcasts;
 mod closed;
+mod conditional;
 mod coordinator;
 mod figures;
 mod folders;

@@ -26,6 +26,7 @@ use crate::history::ordered;
 use crate::history::talk::{HistoryAnswer, HistoryCall, Part, Traces};
 use crate::identity::Conflict;
 use crate::ids::NodeId;
+use crate::planted::{Bug, is_planted};
 use crate::time::WallTime;
 
 /// The ids under which messages are a node's own. If the disk does not know the node's key, this is the first life
@@ -134,7 +135,8 @@ impl Replica {
                 let mut frontier = self.causal.frontier_of_ordered();
                 frontier.newest.extend(before);
                 let message = Message { id, frontier, media_type, body, sent };
-                if self.may_tell_early(id) {
+                // A conditional write names bytes and versions that this node could still lose in a crash.
+                if self.may_tell_early(id) && (!message.is_internal() || is_planted(Bug::ProposedEarly)) {
                     self.ordered.on_message(message.clone(), world.now.instant);
                 }
                 let changes = self.keep(message.clone());

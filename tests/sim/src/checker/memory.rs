@@ -154,6 +154,11 @@ impl Checker {
         disks.flat_map(|disk| claimed(disk, &expected)).collect()
     }
 
+    /// These bytes may be lost.
+    pub(crate) fn endanger(&mut self, hash: Option<ContentHash>) {
+        self.memory.endangered.extend(hash);
+    }
+
     /// A host found that bytes on its disk have rotted.
     pub(crate) fn on_rotten(&mut self, host: usize, hash: ContentHash) {
         self.memory.rotted.insert((host, hash));

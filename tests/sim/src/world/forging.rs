@@ -8,6 +8,7 @@
 //!    under the same names. The checker does not follow them, but honest hosts must end with the same.
 
 use gossip_cdn_protocol::admission::{Credentials, Entry, OwnerKey, Scope};
+use gossip_cdn_protocol::conditional::{ConditionalWrite, MEDIA_TYPE};
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{self, Ballot, Batch, Step};
@@ -118,10 +119,11 @@ impl World {
         self.at(next, Event::Forge);
         let running: Vec<usize> = self.honest().filter(|host| host.core.is_some()).map(|host| host.number).collect();
         let Some(&victim) = running.choose(&mut self.rng) else { return };
-        let request = match self.rng.random_range(0..8) {
+        let request = match self.rng.random_range(0..9) {
             0 | 1 => self.forge_claim(victim),
             2 | 3 => self.forge_version(victim),
             4 if !self.healing => self.forge_wild(victim, 1),
+            5 if !self.healing => self.forge_conditional(victim),
             _ => self.forge_history(victim),
         };
         request.into_iter().for_each(|request| self.send_as_puppet(victim, request));
@@ -197,6 +199,30 @@ impl World {
             forger.version(blob, forger.puppet.id, stamp, VectorClock::from_iter([(seen, Stamp(1))]), &mut self.rng)
         };
         Some(rumor(blob, (0..count).map(fork).collect()))
+    }
+
+    /// A conditional write of an honest owner's blob or of a wild one, with a true seal, a false one or none; or its
+    /// version as a rumor.
+    fn forge_conditional(&mut self, victim: usize) -> Option<Request> {
+        let wild = BlobId::random(HOSTILE, std::array::from_fn(|n| WILD[n % WILD.len()]));
+        let blob = self.client.choose(&mut self.rng).filter(|_| self.rng.random_ratio(2, 3)).unwrap_or(wild);
+        let (clock, honest, stamp) = (self.pending(victim, blob).join(), self.honest_member(victim)?, self.any_stamp(victim));
+        let (forger, history) = (self.forger.as_ref()?, self.history_origin(victim)?);
+        let (seen, version) = (clock.entry(history), forger.version(blob, history, stamp, clock, &mut self.rng));
+        let mut write =
+            ConditionalWrite { history, blob, request: None, seen, version: Some(version.clone()), replaces: false, seal: None };
+        match self.rng.random_range(0..6) {
+            0 => return Some(rumor(blob, vec![version])),
+            1 => {}
+            2 => write.sign(honest, &forger.credentials),
+            3 => write.sign(Member { proof: honest.proof, ..forger.puppet.clone() }, &forger.credentials),
+            _ => write.sign(forger.puppet.clone(), &forger.credentials),
+        }
+        let (replica, origin) = (self.hosts[victim].core.as_ref()?.history(), forger.puppet.id);
+        let id = (1..).map(|sequence| MessageId { origin, channel: Channel::Ordered, sequence }).find(|id| !replica.is_delivered(*id))?;
+        let message = Message { id, frontier: Frontier::default(), media_type: MEDIA_TYPE.into(), body: write.body(), sent: WallTime(1) };
+        self.chronicle.on_internal(origin, &message.body);
+        Some(Request::History(Box::new(HistoryCall { history: replica.founding()?.id, ask: Ask::HandOver(vec![message]) })))
     }
 
     /// A stamp from 0 to the year 9999. One of them is the last that the victim's clock allows.

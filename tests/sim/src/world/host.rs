@@ -265,7 +265,7 @@ impl World {
         let (found, voters) = (self.founders.contains(&number), self.seats);
         let invitation = host.invitation.as_ref().or(self.invitation.as_ref()).cloned().filter(|_| !self.uninvited.contains(&number));
         let papers = invitation.map(|invitation| host.credentials(invitation));
-        let config = Config { cluster: CLUSTER.into(), address, bootstraps, heartbeats: false, found, voters, papers };
+        let config = Config { cluster: CLUSTER.into(), address, bootstraps, heartbeats: false, standalone: false, found, voters, papers };
         let identity = Identity { key: host.key.public(), incarnation };
         let (told, again, id, life) = (host.told, host.life > 1, host.id, host.life);
         let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());

@@ -49,6 +49,7 @@ impl World {
             | Request::Snapshot(_)
             | Request::Receipts(_)
             | Request::Holds(_)
+            | Request::Show(_)
             | Request::Grants(_)
             | Request::Probe(_)
             | Request::History(_) => return,

@@ -15,6 +15,8 @@ pub struct Settings {
     pub writes: u64,
     /// Whether the network is closed and has several owners, one of them hostile.
     pub owners: bool,
+    /// Whether clients compete for a lock.
+    pub locks: bool,
     /// A bug to plant.
     pub plant: Option<Plant>,
     /// Whether to record a transcript.
@@ -25,7 +27,14 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { nodes: None, seconds: 60, writes: 150, owners: false, plant: None, trace: false, weigh: false }
+        Self { nodes: None, seconds: 60, writes: 150, owners: false, locks: false, plant: None, trace: false, weigh: false }
+    }
+}
+
+impl Settings {
+    /// Short seeds of three or four hosts, in which clients compete for a lock.
+    pub fn of_locks() -> Self {
+        Self { seconds: 12, writes: 16, locks: true, ..Self::default() }
     }
 }
 

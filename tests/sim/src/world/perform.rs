@@ -11,6 +11,7 @@ use gossip_cdn_protocol::{BlobId, Command, Content, ContentHash, Input, Output, 
 use rand::RngExt;
 
 use super::host::{Asked, Landing};
+use super::promises::Promise;
 use super::{Arrived, BOOTSTRAP_HOST, CHECKED_IN_LARGE_WORLD, CONNECT_TIMEOUT, Event, FETCH_TIMEOUT, JOIN_TIMEOUT, Life};
 use super::{SMALL_WORLD, WRITTEN_OUT, World, micros};
 use crate::checker::Writing;
@@ -116,9 +117,16 @@ impl World {
             Change::Delete => Some(Content::Tombstone),
             Change::Restore(version) => before.version(*version).map(|version| version.content.clone()),
         };
-        let writing = Writing { allowed: wish.write.expect.holds(live), before, content };
+        let writing = Writing {
+            allowed: wish.write.condition.as_ref().is_none_or(|condition| wish.write.blob.is_none() && condition.holds(live)),
+            before,
+            content,
+        };
         let call = self.client_call();
         self.tried += 1;
+        if wish.write.condition.is_some() {
+            self.promises.insert(call, Promise::Conditional(Box::new(wish.write.clone())));
+        }
         if self.transcript.is_on() {
             let blob = wish.write.blob.map_or_else(|| "a new blob".into(), transcript::blob);
             let what = match &wish.write.change {
@@ -160,11 +168,13 @@ impl World {
                 Reply::AdoptHistory(result) => format!("adopted: {}", result.is_ok()),
                 Reply::Forget(result) => format!("forgotten: {}", result.is_ok()),
                 Reply::Ledger(result) => format!("ledger {result:?}"),
+                Reply::Visible(everywhere) => format!("visible: {everywhere}"),
                 Reply::Concluded => "concluded".into(),
                 Reply::Left => "left".into(),
             };
             self.note(Some(number), format_args!("answers c{}: {text}", call.0));
         }
+        self.check_promise(call, &reply);
         if let Reply::Say(Ok(said)) = &reply {
             if let Some(broadcasts) = &mut self.broadcasts {
                 broadcasts.on_accepted(call, said.id);
@@ -198,6 +208,7 @@ impl World {
             self.checker.on_claims(number, &persist.members);
         }
         self.check_among_owners(number, &persist.members);
+        let proposes = self.note_proposals(number, &persist);
         for change in &persist.records {
             let host = &self.hosts[number];
             let before = host.shadow.get(&change.key).cloned().unwrap_or_else(|| host.disk.record(change.key));
@@ -216,7 +227,7 @@ impl World {
             let life = self.hosts[number].this_life();
             self.at(self.now, Event::Input(life, Box::new(Input::Persisted(persist.token, Ok(())))));
         }
-        if self.hosts[number].doomed && !persist.records.is_empty() {
+        if self.hosts[number].doomed && (!persist.records.is_empty() || proposes) {
             self.hosts[number].doomed = false;
             let at = self.now + self.rng.random_range(0..self.plan.fsync);
             let life = self.hosts[number].this_life();
@@ -268,6 +279,7 @@ impl World {
                 self.hosts[number].shadow.remove(&change.key);
             }
         }
+        persist.history.iter().for_each(|change| self.checker.on_saved(change));
         let sound = self.quorums.on_durable(self.hosts[number].id, &persist.history);
         self.require_of_history(sound.map_err(|what| format!("n{number} has {what}")));
         self.checker.on_issued(self.hosts[number].id, persist.incarnation.unwrap_or_default());

@@ -7,6 +7,7 @@ use gossip_cdn_protocol::io::ClientCall;
 use gossip_cdn_protocol::{Command, ContentHash, Input, Node, StoreFault};
 use rand::{Rng, RngExt};
 
+use super::locks::Contenders;
 use super::{Event, SECOND, World};
 use crate::faults::FaultKind;
 use crate::network::Cut;
@@ -53,14 +54,15 @@ const TROUBLES: [FaultKind; 20] = [
 impl World {
     /// Runs a seed from its beginning to its end.
     pub(crate) fn swarm(&mut self) {
-        let count = self.settings.nodes.unwrap_or_else(|| self.rng.random_range(5..10));
+        let count = self.settings.nodes.unwrap_or_else(|| self.rng.random_range(if self.settings.locks { 3..5 } else { 5..10 }));
         let end = self.settings.seconds * SECOND;
         if self.rng.random() {
             self.founds(0);
         } else {
             self.names_a_founder();
         }
-        if self.rng.random_ratio(1, 4) {
+        // Signatures would take most of the time of short seeds.
+        if self.rng.random_ratio(1, if self.settings.locks { 16 } else { 4 }) {
             self.close();
         }
         for _ in 0..count {
@@ -91,9 +93,16 @@ impl World {
         let forgetful = self.plan.has(FaultKind::RestoredDisk) || self.plan.has(FaultKind::CopiedDisk);
         self.careless = forgetful && self.rng.random_ratio(1, 4);
         self.at(3 * SECOND, Event::Trouble);
+        let mut contenders = Contenders::default();
+        if self.settings.locks {
+            self.contend_until(&mut contenders, end);
+        }
         self.run_until(end);
         self.heal();
         self.found_after_all();
+        if self.settings.locks {
+            self.contend_at_last(&mut contenders, self.now + HEALING);
+        }
         self.come_to_rest(count + NEWCOMERS);
         self.check_validity();
     }
@@ -127,7 +136,9 @@ impl World {
         let blob = self.client.choose(&mut self.rng);
         let record = blob.and_then(|blob| self.hosts[host].core.as_ref().map(|core| core.records().record(core.records().key(blob))));
         let record = record.and_then(Result::ok).unwrap_or_default();
-        let wish = self.client.wish(blob, &record, &mut self.rng);
+        let mut wish = self.client.wish(blob, &record, &mut self.rng);
+        // A history that may fork decides nothing reliably.
+        wish.write.condition.take_if(|_| self.careless);
         self.ask_for_write(host, wish);
         if let Some(blob) = blob.filter(|_| self.rng.random_ratio(1, 8)) {
             self.ask_by_dice(host, blob);
@@ -417,6 +428,10 @@ impl World {
     fn check_validity(&mut self) {
         let kinds = self.tally.kinds();
         self.checker.require(kinds >= FEWEST_ACTED, || format!("invalid seed: only {kinds} kinds of fault acted"));
+        if self.settings.locks {
+            // The clients have shown enough by taking the lock.
+            return;
+        }
         let delivered = self.chronicle.delivered();
         let few = delivered < FEWEST_DELIVERED && self.has_majority() && !self.careless;
         self.checker.require(!few, || format!("invalid seed: only {delivered} messages were delivered"));
