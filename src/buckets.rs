@@ -125,20 +125,26 @@ impl Buckets {
         if self.delete(name, "", &Condition::default()).await? { Ok(()) } else { Err(BucketFault::Unknown) }
     }
 
-    /// Publishes a payload under the key that it names.
+    /// Publishes a payload under the key that it names, and waits until the live members serve it.
     pub async fn put(&self, arrived: Arrived, condition: Condition) -> Result<(), BlobFault> {
         let blob = arrived.object.as_ref().map(|object| self.id(&object.bucket, &object.key));
-        self.blobs.publish(blob, vec![arrived], condition, Copies::HERE).await?;
+        for written in self.blobs.publish(blob, vec![arrived], condition, Copies::HERE).await? {
+            self.blobs.make_visible(written.blob).await;
+        }
         Ok(())
     }
 
-    /// Deletes a key. Returns whether it was there.
+    /// Deletes a key, and waits until the live members know that. Returns whether it was there.
     pub async fn delete(&self, bucket: &str, key: &str, condition: &Condition) -> Result<bool, BlobFault> {
-        match self.blobs.delete(self.id(bucket, key), condition).await {
-            Ok(_) => Ok(true),
-            Err(BlobFault::Write(WriteFault::Unknown | WriteFault::Deleted(_))) => Ok(false),
-            Err(fault) => Err(fault),
-        }
+        let blob = self.id(bucket, key);
+        let was_there = match self.blobs.delete(blob, condition).await {
+            Ok(_) => true,
+            Err(BlobFault::Write(WriteFault::Deleted(_))) => false,
+            Err(BlobFault::Write(WriteFault::Unknown)) => return Ok(false),
+            Err(fault) => return Err(fault),
+        };
+        self.blobs.make_visible(blob).await;
+        Ok(was_there)
     }
 
     /// When the first object of a bucket was written; `None` if it is empty.

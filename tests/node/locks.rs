@@ -1,6 +1,6 @@
 //! Conditional writes hold at every node, and a visible write can be read at every node.
 //!
-//! With `FULL_SIZE=1` in the environment, the tests have the sizes that proposals 0026 and 0030 report.
+//! `ROUNDS=1000` in the environment sets how many blobs, locks and reads the long tests have.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
@@ -12,8 +12,8 @@ use crate::expected::{PATH, etag};
 
 const ONLY_NEW: (&str, &str) = ("if-none-match", "*");
 
-fn size(small: usize, full: usize) -> usize {
-    if std::env::var_os("FULL_SIZE").is_some() { full } else { small }
+fn rounds(usual: usize) -> usize {
+    std::env::var("ROUNDS").map_or(usual, |rounds| rounds.parse().unwrap())
 }
 
 fn voters() -> Network {
@@ -51,7 +51,7 @@ fn insist(nodes: &[Node], first: usize, method: &str, path: &str, condition: (&s
 
 #[test]
 fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() {
-    let (mut network, keys) = (voters(), size(6, 1000));
+    let (mut network, keys) = (voters(), rounds(6));
     let statuses = clients(32, |client| {
         let create = |key| {
             if (client, key) == (0, keys / 2) {
@@ -77,7 +77,7 @@ fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() 
 fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
     let (network, taken, is_held) = (voters(), AtomicUsize::new(0), AtomicBool::new(false));
     clients(8, |client| {
-        for turn in (client..).take_while(|_| taken.load(SeqCst) < size(10, 1000)) {
+        for turn in (client..).take_while(|_| taken.load(SeqCst) < rounds(10)) {
             let name = format!("{client} {turn}");
             let status = insist(&network.nodes, turn, "PUT", PATH, ONLY_NEW, &name).status;
             if status == 412 {
@@ -154,7 +154,7 @@ fn clients_can_neither_send_nor_read_the_messages_of_conditional_writes() {
 #[test]
 fn another_node_serves_and_lists_a_visible_write_at_once() {
     let network = Network::of(3);
-    for turn in 0..size(40, 10_000) {
+    for turn in 0..rounds(40) {
         let (path, body, deletes) = (path(turn / 4), turn.to_string(), turn % 4 == 3);
         let (writer, reader, visibly) = (&network.nodes[turn % 3], &network.nodes[(turn + 1) % 3], format!("{path}?visible"));
         let written = if deletes { writer.delete(&visibly) } else { writer.put(&visibly, body.as_bytes()) };
