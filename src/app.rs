@@ -45,9 +45,9 @@ use crate::clock::{self, Clock};
 use crate::config::NodeConfig;
 use crate::driver::{self, Driver, Handle};
 use crate::gossip::{self, PeerContext};
-use crate::http;
 use crate::peers::lan::{Lan, Segment};
 use crate::peers::{Peers, Transfers, host_of, own_key, public_invitation};
+use crate::{http, s3};
 
 /// How long requests in flight may take after a stop was requested.
 const DRAIN: Duration = Duration::from_secs(10);
@@ -264,6 +264,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     spawn_on(&arbiters[0].handle(), move || courier.run());
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
+    let swept = store.clone();
+    spawn_on(&arbiters[0].handle(), move || s3::sweep(swept, wall));
     let core = node::Config {
         bootstraps: if config.bootstrap_unsaid && store.identity().papers.is_some() { vec![] } else { config.bootstrap.clone() },
         cluster: config.cluster.clone(),
@@ -410,6 +412,7 @@ fn serve(
     let settings = config.http_settings(advertised, store.identity().papers.is_some());
     let mut context = http::Context::new(store.clone(), driver.clone(), settings, tasks.clone(), wall);
     context.scrub = scrub;
+    let completions = Data::new(s3::Completions::new(tasks.clone()));
     let peers = PeerContext::new(store.clone(), driver.clone(), config.cluster.clone(), Arc::clone(&context.strangers), tasks);
     let peers = Data::new(peers);
     let streams = context.streams.clone();
@@ -431,11 +434,13 @@ fn serve(
             .app_data(Data::new(Peers::new(&own)))
             .app_data(Data::new(ready.clone()))
             .app_data(guards.clone())
+            .app_data(completions.clone())
             .configure(|config| gossip::configure(config, peers))
             .configure(public.clone())
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(http::admit))
             .wrap(from_fn(guard::keep_out))
+            .wrap(from_fn(s3::divert))
             .wrap(from_fn(http::serve_sites))
             .wrap(from_fn(request::observe))
     };

@@ -105,7 +105,7 @@ impl Blobs {
 
 impl BlobFault {
     /// Converts an error of the disk. A full disk has a fault of its own.
-    fn of_disk(error: io::Error) -> Self {
+    pub fn of_disk(error: io::Error) -> Self {
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) { Self::DiskFull } else { Self::Disk(error) }
     }
 }

@@ -139,7 +139,7 @@ impl Buckets {
         let blob = self.id(bucket, key);
         let was_there = match self.blobs.delete(blob, condition).await {
             Ok(_) => true,
-            Err(BlobFault::Write(WriteFault::Deleted(_))) => false,
+            Err(BlobFault::Write(WriteFault::Deleted(_) | WriteFault::Unexpected(None))) => false,
             Err(BlobFault::Write(WriteFault::Unknown)) => return Ok(false),
             Err(fault) => return Err(fault),
         };

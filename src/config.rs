@@ -23,6 +23,7 @@ use clap::builder::BoolishValueParser;
 use gossip_cdn_protocol::admission::{self, Invitation};
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
+use gossip_cdn_protocol::object;
 use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
@@ -143,6 +144,15 @@ pub struct NodeArgs {
     /// in a closed one]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_WRITE_TOKEN")]
     write_token: Option<PathBuf>,
+    /// Access key with which S3 clients have all rights; the same on all nodes. Needs its secret
+    #[arg(long, value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
+    s3_key: Option<String>,
+    /// Secret of that key. Prefer the variable or the file: other users of this machine can read flags
+    #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
+    s3_secret: Option<String>,
+    /// Bucket that the node makes when an S3 client first uses it
+    #[arg(long, value_name = "NAME", env = "S3_BUCKET")]
+    s3_bucket: Option<String>,
     /// In a closed network: blobs, too, need a token or a shared link. Set it on every node
     #[arg(long, env = "GOSSIP_CDN_PRIVATE", value_parser = BoolishValueParser::new())]
     private: bool,
@@ -264,6 +274,10 @@ pub struct NodeConfig {
     pub allow_origin: Vec<String>,
     /// The token that clients must send to write; if `None`, anybody may write.
     pub write_token: Option<Secret>,
+    /// An access key and its secret, with all rights at the S3 API.
+    pub key_pair: Option<(String, Secret)>,
+    /// A bucket that S3 clients need not create.
+    pub bucket: Option<String>,
     /// What clients without a token get in a closed network.
     pub audience: Audience,
     /// Whether the node takes tokens that come by plain HTTP from public addresses.
@@ -343,6 +357,8 @@ impl NodeConfig {
             sites,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             write_token: flags.write_token.or(file.write_token).as_deref().map(read_token).transpose()?,
+            key_pair: key_pair(flags.s3_key.or(file.s3_key), flags.s3_secret.or(file.s3_secret))?,
+            bucket: flags.s3_bucket.or(file.s3_bucket).filter(|name| !name.is_empty()),
             audience: audience(flags.private || file.private, flags.open_clients || file.open_clients)?,
             plain_tokens: flags.plain_tokens || file.plain_tokens,
             new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
@@ -378,6 +394,9 @@ impl NodeConfig {
         }
         check_names(&self.cluster, &self.hosts)?;
         hosts::check(self)?;
+        if let Some(name) = self.bucket.as_ref().filter(|name| !object::is_bucket_name(name)) {
+            return Err(ConfigError(format!("--s3-bucket (S3_BUCKET) {name:?}: {}", object::BadObject::Bucket)));
+        }
         if self.certificate.is_some() && self.acme.is_some() {
             return Err(ConfigError("--tls-name gets a certificate, and --tls-cert names one: leave one of them out".into()));
         }
@@ -429,6 +448,8 @@ impl NodeConfig {
             write_token: self.write_token.as_ref().map(|token| token.reveal().into()),
             closed,
             audience: self.audience,
+            key_pair: self.key_pair.as_ref().map(|(key, secret)| (key.clone(), secret.reveal().into())),
+            bucket: self.bucket.clone(),
             plain_tokens: self.plain_tokens,
             patience: self.patience,
             sites: self.sites.clone(),
@@ -502,6 +523,7 @@ impl DemoConfig {
             bootstrap_unsaid: false,
             // One node founds the message history. After a restart the nodes continue it.
             found: number == 1,
+            bucket: Some("demo".into()),
             // All of them share one machine.
             cache_bytes: 16 << 20,
             workers: Some(2),
@@ -514,6 +536,18 @@ impl DemoConfig {
     fn listen(&self, number: u16) -> SocketAddr {
         let port = if self.base_port == 0 { 0 } else { self.base_port.saturating_add(number) };
         (Ipv4Addr::LOCALHOST, port).into()
+    }
+}
+
+fn key_pair(key: Option<String>, secret: Option<String>) -> Result<Option<(String, Secret)>, ConfigError> {
+    match [key, secret].map(|text| text.filter(|text| !text.is_empty())) {
+        [None, None] => Ok(None),
+        // Somebody tried the demo in this shell. Everybody knows that secret, so it must not give rights.
+        [Some(_), Some(secret)] if secret == http::NO_SECRET => Ok(None),
+        [Some(key), Some(secret)] => Ok(Some((key, Secret(secret)))),
+        _ => Err(ConfigError(
+            "--s3-key (AWS_ACCESS_KEY_ID) and --s3-secret (AWS_SECRET_ACCESS_KEY) belong together: give both, or neither".into(),
+        )),
     }
 }
 

@@ -18,17 +18,17 @@
 //! | [`auth`], [`errors`] | who may do what; what clients get if something fails |
 
 mod accept;
-mod auth;
-mod body;
+pub(crate) mod auth;
+pub(crate) mod body;
 mod buckets;
 mod byteranges;
-mod conditional;
+pub(crate) mod conditional;
 mod delete;
 mod described;
 mod digests;
 mod disposition;
-mod download;
-mod errors;
+pub(crate) mod download;
+pub(crate) mod errors;
 mod events;
 mod heads;
 mod holders;
@@ -36,7 +36,7 @@ mod invitations;
 pub(crate) mod keys;
 mod links;
 mod list;
-mod media;
+pub(crate) mod media;
 mod members;
 mod message_stream;
 mod messages;
@@ -48,7 +48,7 @@ pub mod patience;
 mod range;
 mod scrub;
 mod site;
-mod stage;
+pub(crate) mod stage;
 mod status;
 mod tokens;
 mod upload;
@@ -80,6 +80,7 @@ use crate::buckets::Buckets;
 use crate::driver::Handle;
 use crate::gossip::{self, Strangers};
 use crate::peers::reports::Reports;
+pub use auth::{ACCESS_KEY, NO_SECRET};
 use keys::KeyPath;
 use patience::Patience;
 pub use site::serve_sites;
@@ -108,6 +109,10 @@ pub struct Settings {
     pub limits: Limits,
     /// A token with all rights. In an open network without one, anybody may write.
     pub write_token: Option<String>,
+    /// An access key and its secret, with all rights at the S3 API.
+    pub key_pair: Option<(String, String)>,
+    /// A bucket that S3 clients need not create.
+    pub bucket: Option<String>,
     /// The node belongs to a closed network.
     pub closed: bool,
     /// What clients without a token get in a closed network.

@@ -14,6 +14,7 @@
 //! | [`blobs`] | the blob operations that every API shares: put, delete, restore, open |
 //! | [`buckets`] | the bucket operations that every API shares |
 //! | [`http`] | the API for browsers and clients |
+//! | [`s3`] | the API for S3 clients |
 //! | [`gossip`] | the API for other nodes |
 //! | [`acme`] | gets and renews the certificate for clients |
 //! | `src/web` | the page's modules, style and picture, embedded in node and bootstrap node |
@@ -34,6 +35,8 @@
 //! | who may read a bucket, and where its scripts run | `http/auth/objects.rs`, `http/stage.rs` |
 //! | who may call `/gossip/` | `gossip.rs` |
 //! | what a stranger can make a node remember | `protocol/membership/acquaintance.rs`, `protocol/history/replica/hearing.rs` |
+//! | the GUID of a key, and valid names | `protocol/object.rs` |
+//! | which requests are for S3, and their key pairs | `s3/screening.rs`, `http/auth/signer.rs` |
 //! | what an upload does | `blobs/put.rs` |
 //! | how two nodes find their differences | `protocol/reconciliation.rs` |
 //! | how a new node gets all records | `protocol/snapshot.rs` |
@@ -43,9 +46,9 @@
 //! | which nodes vote on messages | `protocol/history/seats.rs` |
 //! | a full disk, a damaged payload | `store/reserve.rs`, `store/payloads.rs` |
 //!
-//! Dependencies go one way: `cli` → `app` → `http`, `gossip`; `http` → `blobs`; all three → `driver`, `peers`, `store`;
-//! `driver` → the core, `peers`, `store`; `peers` → `store`. Control goes through the core; payload bytes do not. The
-//! proposals say why.
+//! Dependencies go one way: `cli` → `app` → `s3`, `http`, `gossip`; `s3` → `http` → `buckets` → `blobs`; all of these →
+//! `driver`, `peers`, `store`; `driver` → the core, `peers`, `store`; `peers` → `store`. Control goes through the
+//! core; payload bytes do not. The proposals say why.
 
 pub mod acme;
 pub mod app;
@@ -59,5 +62,6 @@ mod fixture;
 pub mod gossip;
 pub mod http;
 pub mod peers;
+pub mod s3;
 
 pub use gossip_cdn_shell::clock;

@@ -6,6 +6,7 @@ use actix_web::rt::{System, SystemRunner};
 use gossip_cdn::app::{self, RunError};
 use gossip_cdn::cli::{self, Invocation, Misuse, USAGE};
 use gossip_cdn::config::{BootstrapConfig, DemoConfig, NodeConfig};
+use gossip_cdn::http::{ACCESS_KEY, NO_SECRET};
 use gossip_cdn_shell::logging;
 
 /// jemalloc returns the memory of closed connections to the system within seconds; the C library's allocator keeps it.
@@ -59,6 +60,13 @@ fn demo(config: DemoConfig) -> i32 {
         let mut text = format!("listening on http://{} bootstrap\n", demo.bootstrap.address);
         for node in &demo.nodes {
             text.push_str(&format!("listening on http://{} node {}\n", node.address, node.id));
+        }
+        if let Some(node) = demo.nodes.first() {
+            text.push_str(&format!(
+                "\nEvery node is an S3 endpoint too. Try:\n  export AWS_ENDPOINT_URL=http://{} AWS_ACCESS_KEY_ID={ACCESS_KEY} \
+                 AWS_SECRET_ACCESS_KEY={NO_SECRET} AWS_REGION=gossip\n  aws s3 cp README.md s3://demo/\n",
+                node.address
+            ));
         }
         print(text.as_bytes());
     };

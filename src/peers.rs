@@ -89,6 +89,12 @@ impl Peers {
         }
     }
 
+    /// A client's request, addressed to another node. `Via` keeps that node from taking it for one of its own machine.
+    pub fn passed_on(&self, from: NodeId, to: &Target, head: &actix_web::dev::RequestHead) -> ClientRequest {
+        let url = url(from, to.key, &to.address, head.uri.path_and_query().map_or("/", |target| target.as_str()));
+        self.nodes.request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"))
+    }
+
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
     async fn status(&self, from: NodeId, to: &Target, patience: Duration) -> Option<Bytes> {
         let url = url(from, to.key, &to.address, "/status");

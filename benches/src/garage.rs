@@ -27,7 +27,7 @@ const KEY: &str = "GK000000000000000000000001";
 const SECRET: &str = "0000000000000000000000000000000000000000000000000000000000000001";
 
 const BUCKET: &str = "benches";
-const REGION: &str = "garage";
+const REGION: &str = "us-east-1";
 
 /// The version that the installed Garage prints, if there is one.
 pub(crate) fn installed() -> Option<String> {
@@ -104,23 +104,7 @@ fn signed(authority: &str, thread: usize, count: u64) -> Result<impl Iterator<It
 }
 
 fn configured(folder: &Path, authority: &str) -> String {
-    let at = folder.display();
-    // No other node calls it by RPC, so any port will do.
-    format!(
-        r#"metadata_dir = "{at}/metadata"
-data_dir = "{at}/data"
-db_engine = "lmdb"
-metadata_fsync = true
-data_fsync = true
-replication_factor = 1
-rpc_bind_addr = "127.0.0.1:0"
-rpc_public_addr = "127.0.0.1:0"
-rpc_secret = "{SECRET}"
-[s3_api]
-s3_region = "{REGION}"
-api_bind_addr = "{authority}"
-"#
-    )
+    format!(include_str!("garage.toml"), at = folder.display(), secret = SECRET, authority = authority)
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ pub(crate) async fn issue(screen: &Screen, arguments: TokenArgs) -> Outcome {
     let (printed, usage) = match s3 {
         true => (
             format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"),
-            "Use the pair as in `curl -u KEY:SECRET`. It ends if you expel one of your nodes.",
+            "Give the pair to an S3 client, or use it as in `curl -u KEY:SECRET`. It ends if you expel one of your nodes.",
         ),
         false => (secret, "Give it to the page, to --token or GOSSIP_CDN_TOKEN, or send it as `Authorization: Bearer`."),
     };

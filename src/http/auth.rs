@@ -16,6 +16,7 @@ mod allowance;
 mod credentials;
 mod objects;
 mod reach;
+mod signer;
 mod watched;
 mod way;
 
@@ -29,11 +30,13 @@ use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
 use gossip_cdn_protocol::grant::{Grant, Invalid, Right};
 use gossip_cdn_shell::problem::Problem;
 
-pub(super) use self::allowance::Allowance;
+pub(crate) use self::allowance::Allowance;
 use self::credentials::Credentials;
 pub(super) use self::credentials::{Signatures, share_of};
 pub(super) use self::objects::{is_foreign_object, is_public_object, may_share};
 pub(super) use self::reach::Reach;
+pub(crate) use self::signer::Signer;
+pub use self::signer::{ACCESS_KEY, NO_SECRET};
 pub(super) use self::watched::Watched;
 pub(super) use self::way::FromHere;
 use super::errors::Fault;
@@ -105,12 +108,13 @@ extractor!(MayDelete, Delete);
 extractor!(MayAdmin, Admin);
 
 /// Whether the client has a right.
-fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), Denial> {
+pub(crate) fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), Denial> {
     let is_guarded = settings.write_token.is_some();
     if !settings.closed {
         let has_token = || Credentials::of(request.headers()).is_some_and(|shown| shown.are(settings.write_token.as_deref()));
+        let is_signed = || matches!(request.extensions().get(), Some(Pass::WriteToken));
         let wrong = request.headers().contains_key(header::AUTHORIZATION);
-        return if right == Right::Read || !is_guarded || has_token() { Ok(()) } else { Err(Denial::WriteToken { wrong }) };
+        return if right == Right::Read || !is_guarded || has_token() || is_signed() { Ok(()) } else { Err(Denial::WriteToken { wrong }) };
     }
     let is_open = settings.audience == Audience::Everybody && (right == Right::Read || right != Right::Admin && !is_guarded);
     match request.extensions().get::<Pass>() {

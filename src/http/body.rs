@@ -23,7 +23,7 @@ type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, PayloadError>>>>;
 
 /// A request's body, shared between the form parser and the code that reads what the parser leaves.
 #[derive(Clone)]
-pub(super) struct Body(Rc<RefCell<Inner>>);
+pub(crate) struct Body(Rc<RefCell<Inner>>);
 
 struct Inner {
     chunks: Chunks,
@@ -41,7 +41,7 @@ where
 
 impl Body {
     /// Reads `payload` for as long as the patience lasts.
-    pub(super) fn new(payload: Payload, patience: Patience) -> Self {
+    pub(crate) fn new(payload: Payload, patience: Patience) -> Self {
         let chunks = stream::unfold((payload, patience.begin()), |(mut payload, mut left)| async move {
             let chunk = match next(&mut payload, &mut left).await {
                 Some(chunk) => chunk?,
@@ -95,11 +95,11 @@ impl Stream for Body {
 /// If a chunked body is dropped in the middle, the server drains it for as long as its sender likes, which may be for
 /// ever. If the body is kept, the server closes the connection after the answer.
 #[derive(Default)]
-pub(super) struct GivenUp(RefCell<Option<Body>>);
+pub(crate) struct GivenUp(RefCell<Option<Body>>);
 
 impl GivenUp {
     /// Keeps `body`.
-    pub(super) fn hold(&self, body: Body) {
+    pub(crate) fn hold(&self, body: Body) {
         self.0.replace(Some(body));
     }
 }

@@ -52,7 +52,7 @@ pub(super) enum ReadOutcome {
 }
 
 /// The entity tag of a payload.
-pub(super) fn entity_tag(hash: &ContentHash) -> String {
+pub(crate) fn entity_tag(hash: &ContentHash) -> String {
     let mut tag = String::with_capacity(38);
     tag.push_str("\"b3-");
     let digit = |nibble: u8| char::from_digit(u32::from(nibble), 16);

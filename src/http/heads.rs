@@ -65,7 +65,7 @@ pub(super) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, c
     if payload.object.is_some() {
         answer.insert_header((BLOB, value(blob.to_string())));
     }
-    if let Some(policy) = stage.policy(payload) {
+    if let Some(policy) = stage.policy(&payload.media_type) {
         answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
     }
     let readable = if in_browser && !save { readable(&payload.media_type) } else { None };

@@ -40,7 +40,7 @@ pub(super) fn essence(media_type: &str) -> Cow<'_, str> {
 }
 
 /// The declared media type, or the one of the name's extension.
-pub(super) fn media_type(declared: Option<&str>, file_name: Option<&str>) -> Result<String, Fault> {
+pub(crate) fn media_type(declared: Option<&str>, file_name: Option<&str>) -> Result<String, Fault> {
     match declared {
         Some(text) if text.len() <= MAX_TEXT && text.parse::<Mime>().is_ok() => Ok(text.to_owned()),
         Some(_) => Err(bad_media_type()),

@@ -23,7 +23,7 @@ const PAGES: [&str; 3] = ["application/xhtml+xml", "image/svg+xml", "text/html"]
 
 /// Where a browser gets a payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// By its GUID. The browser saves a page.
     Blob,
     /// By its key, under the node's name. The browser shows a page without running it.
@@ -33,11 +33,12 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// The content security policy of a payload.
-    pub(super) fn policy(self, payload: &Payload) -> Option<HeaderValue> {
+    /// The content security policy of a payload of that type.
+    pub(crate) fn policy(self, media_type: &str) -> Option<HeaderValue> {
         Some(HeaderValue::from_static(match self {
             Self::Site => return None,
-            _ if essence(&payload.media_type) == "application/pdf" => CSP_OF_PDF,
+            // A browser takes the last type of a list.
+            _ if essence(media_type) == "application/pdf" && !media_type.contains(',') => CSP_OF_PDF,
             Self::Blob => CSP,
             Self::Sandbox => CSP_OF_PAGE,
         }))

@@ -419,8 +419,8 @@ pub(super) fn unchecked_condition(headers: &HeaderMap, context: &Context, blob: 
 
 /// Refuses a body that is not a whole payload.
 fn refuse_partial(headers: &HeaderMap) -> Result<(), Fault> {
-    if headers.keys().any(|name| name == "tus-resumable" || name.as_str().starts_with("x-amz-")) {
-        return Err(Fault::Bad("other-protocol", "This node supports neither S3 nor tus; upload with a plain PUT or POST.".to_owned()));
+    if headers.contains_key("tus-resumable") {
+        return Err(Fault::Bad("other-protocol", "This node does not support tus; upload with a plain PUT or POST.".to_owned()));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
         // RFC 9110 section 14.5: a server without partial writes must not take a part for the whole.

@@ -49,6 +49,13 @@ impl Hosts {
         }
     }
 
+    /// The labels in front of an allowed name, unless `host` is allowed itself.
+    pub fn subdomain(&self, host: &str) -> Option<String> {
+        let (name, _) = split(host).filter(|_| !self.allow(host))?;
+        let bases = self.0.iter().map(String::as_str).chain(["localhost"]);
+        bases.filter_map(|base| name.strip_suffix(base)?.strip_suffix('.')).min_by_key(|labels| labels.len()).map(str::to_owned)
+    }
+
     /// Refuses a request for another host, with 421.
     pub fn check(&self, request: &RequestHead) -> Result<(), Problem> {
         let host = host(request)?;

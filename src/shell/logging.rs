@@ -31,7 +31,8 @@ pub struct BadFilter(#[from] ParseError);
 /// `info,gossip_cdn=debug`.
 pub fn init(format: LogFormat, filter: &str) -> Result<(), BadFilter> {
     // With this kind of filter, only a line's place in the code decides whether it is logged. So this is decided once.
-    let filter = filter.parse::<Targets>()?;
+    // The crate s3s logs every refusal as an error, and signatures at `debug`.
+    let filter = filter.parse::<Targets>()?.with_target("s3s", tracing_subscriber::filter::LevelFilter::OFF);
     let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
     let log = tracing_subscriber::registry().with(filter);
     match format {

@@ -16,7 +16,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpRequest, ResponseError as _};
+use actix_web::{Error, HttpMessage as _, HttpRequest, ResponseError as _};
 use rand::TryRng;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
@@ -28,6 +28,18 @@ pub const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Longest id taken from a client, in bytes.
 const MAX_ID: usize = 64;
+
+/// In the extensions of an answer: its header names stay in lower case. S3 clients read names of metadata from them.
+#[derive(Debug)]
+pub struct SmallLetters;
+
+/// In the extensions of a request: its id.
+struct RequestId(Option<String>);
+
+/// The id of a request; empty on the routes of peers.
+pub fn id_of(request: &HttpRequest) -> String {
+    request.extensions().get().and_then(|RequestId(id)| id.clone()).unwrap_or_default()
+}
 
 fn is_sane(id: &str) -> bool {
     (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
@@ -56,7 +68,9 @@ pub async fn observe<B: MessageBody + 'static>(
     // Without an id, the span would add nothing to the lines in it.
     let span = if id.is_some() { tracing::info_span!("request", id) } else { Span::none() };
 
+    request.extensions_mut().insert(RequestId(id));
     let answer = next.call(request).instrument(span.clone()).await?;
+    let id = answer.request().extensions_mut().remove().and_then(|RequestId(id)| id);
     let mut answer = span.in_scope(|| rendered(answer, id.as_deref()));
     let (status, bytes) = (answer.status().as_u16(), sized(answer.response().body().size()));
     let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -76,7 +90,8 @@ pub async fn observe<B: MessageBody + 'static>(
         answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
-    answer.response_mut().head_mut().set_camel_case_headers(true);
+    let has_capitals = !answer.response().extensions().contains::<SmallLetters>();
+    answer.response_mut().head_mut().set_camel_case_headers(has_capitals);
     Ok(answer)
 }
 
@@ -121,7 +136,8 @@ fn is_for_people(request: &HttpRequest) -> bool {
     request.method() == Method::GET && request.headers().get(header::ACCEPT).is_some_and(wishes)
 }
 
-fn log(problem: &Problem) {
+/// Logs the private message of a problem, if it has one.
+pub fn log(problem: &Problem) {
     let Some(private) = problem.private_message() else { return };
     if problem.status_code().is_server_error() && problem.status_code() != StatusCode::SERVICE_UNAVAILABLE {
         tracing::error!(kind = problem.kind(), "{private}");

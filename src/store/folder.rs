@@ -7,6 +7,7 @@
 //! DIR/journal        what store.redb does not have durably yet
 //! DIR/payloads/ab/   large payloads, by the first byte of the hash: <hash>, and its tree <hash>.obao if longer than 1 MiB
 //! DIR/partial/       large payloads of which some bytes are here: <hash>.<size>.<n> and its tree beside it
+//! DIR/uploads/       the parts of multipart uploads
 //! DIR/acme/          certificates that the node got by itself, with their keys; the store does not touch them
 //! DIR/tmp/           uploads under way; emptied at start
 //! ```
@@ -152,6 +153,7 @@ impl Folder {
         at(dir, folder.empty_tmp())?;
         at(dir, folder.make_payload_dirs())?;
         at(dir, make_dir(&folder.dir.join("partial")))?;
+        at(dir, make_dir(&folder.uploads()))?;
         if !carded {
             at(dir, folder.write_card(cluster))?;
         }
@@ -206,6 +208,19 @@ impl Folder {
 
     fn payload_dir(&self, hash: ContentHash) -> PathBuf {
         self.dir.join("payloads").join(format!("{:02x}", hash.0[0]))
+    }
+
+    /// The folder of multipart uploads.
+    pub(super) fn uploads(&self) -> PathBuf {
+        self.dir.join("uploads")
+    }
+
+    /// Removes a folder of it, durably. The folder goes to `tmp/` first, so that no late part can arrive in it.
+    pub(super) fn remove_upload(&self, dir: &Path) -> io::Result<()> {
+        let gone = self.dir.join("tmp").join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
+        fs::rename(dir, &gone)?;
+        sync_dir(&self.uploads())?;
+        fs::remove_dir_all(gone)
     }
 
     /// A new file in `tmp/`.
@@ -335,7 +350,8 @@ impl Folder {
         let tmp = self.dir.join("tmp");
         make_dir(&tmp)?;
         for entry in fs::read_dir(&tmp)? {
-            remove(&entry?.path())?;
+            let path = entry?.path();
+            if path.is_dir() { fs::remove_dir_all(path) } else { remove(&path) }?;
         }
         Ok(())
     }
@@ -395,7 +411,7 @@ pub(super) fn at<T>(path: &Path, result: io::Result<T>) -> Result<T, OpenError> 
 }
 
 /// Creates a folder and its parents durably. Only the owner may enter it: it holds a private key.
-fn make_dir(path: &Path) -> io::Result<()> {
+pub(super) fn make_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
@@ -457,6 +473,13 @@ pub(super) struct TempFile {
 }
 
 impl TempFile {
+    /// Makes the file durable under that name in that folder.
+    pub(super) fn keep(&self, dir: &Path, name: &str) -> io::Result<()> {
+        self.file.sync_data()?;
+        self.place(&dir.join(name))?;
+        sync_dir(dir)
+    }
+
     fn place(&self, to: &Path) -> io::Result<()> {
         fs::rename(&self.path, to)?;
         self.stays.store(true, Ordering::Relaxed);

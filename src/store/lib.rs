@@ -22,7 +22,7 @@
 //! | `journal` | the write-ahead log: rows that are durable before the tables have them |
 //! | `view` | tables and journal read as one; `memtable`: the rows that only the journal has |
 //! | `writer` | requests wait in `queue`, become rows in `commit` and durable batches in `committer`; `settling`: moves rows from the journal into the tables |
-//! | `upload` | payloads from clients |
+//! | `upload`, `multipart` | payloads from clients, whole and in parts |
 //! | `incoming` | large payloads on their way from peers; `arrivals`: which of their bytes are here; `arriving`: their readers |
 //! | `payloads` | reads payloads; `tree`: their hash trees; `pins`: payloads that must not be collected; `hot`: a memory cache of files that are read often; `verified`: payloads that were checked since the start; `damage`: copies that failed the check |
 //! | `history` | messages: what is kept, decided and delivered |
@@ -38,6 +38,7 @@ mod history;
 mod incoming;
 mod journal;
 mod list;
+mod multipart;
 mod objects;
 mod older;
 mod opening;
@@ -79,6 +80,7 @@ pub use history::{History, HistorySize, PAGE_BYTES};
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveFault, TrafficCounts};
 pub use list::{ListFault, ListPage, ListQuery, Order, Which};
+pub use multipart::{Multipart, PartWriter, Plan, StoredPart};
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 pub use payloads::damage::DamageCounts;
 pub use payloads::hot::read_at_hand;

@@ -54,7 +54,8 @@ impl Demo {
         assert_eq!(self.child.wait().unwrap().code(), Some(0));
         let mut more = String::new();
         self.output.read_to_string(&mut more).unwrap();
-        assert_eq!(more, "", "nothing but the links is on standard output");
+        assert!(more.contains(&format!("AWS_ENDPOINT_URL={} ", self.url(0))), "{more}");
+        assert_eq!(more.lines().count(), 4, "nothing but the links and the hint for S3 is on standard output");
     }
 }
 

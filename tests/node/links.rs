@@ -154,7 +154,6 @@ fn what_is_no_door_of_ours_says_so_and_stores_nothing() {
     let node = Node::alone();
     node.put("/blobs", b"text").problem(400);
     node.post_with("/blobs", &[("tus-resumable", "1.0.0")], b"").problem(400);
-    node.put_with("/bucket", &[("x-amz-date", "20261222T000000Z")], b"").problem(400);
     for method in ["PROPFIND", "MKCOL"] {
         let request = format!("{method} /folder HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         assert!(send_raw(node.server.authority(), request.as_bytes()).starts_with("HTTP/1.1 405 "), "{method}");

@@ -11,7 +11,7 @@ use crate::http::Context;
 use crate::http::errors::Fault;
 
 /// The count of one request.
-pub(in crate::http) struct Allowance {
+pub(crate) struct Allowance {
     /// The client's grant, if it limits bytes.
     grant: Option<Grant>,
     /// Bytes that were left when the request began.
@@ -22,7 +22,7 @@ pub(in crate::http) struct Allowance {
 
 impl Allowance {
     /// Begins the count. Refuses a request that has announced too many bytes.
-    pub(in crate::http) async fn of(request: &HttpRequest, context: &Context, announced: u64) -> Result<Self, Fault> {
+    pub(crate) async fn of(request: &HttpRequest, context: &Context, announced: u64) -> Result<Self, Fault> {
         let grant = super::grant_of(request).filter(|grant| grant.bytes.is_some());
         let left = match grant {
             Some(grant) => context.driver.look(move |node, _| node.ledger().bytes_left(&grant)).await?,
@@ -33,13 +33,13 @@ impl Allowance {
     }
 
     /// Counts a chunk and passes it on.
-    pub(in crate::http) fn take<B: AsRef<[u8]>>(&mut self, chunk: B) -> Result<B, Fault> {
+    pub(crate) fn take<B: AsRef<[u8]>>(&mut self, chunk: B) -> Result<B, Fault> {
         self.taken = self.taken.saturating_add(chunk.as_ref().len() as u64);
         self.check(self.taken).map(|()| chunk)
     }
 
     /// Enters the counted bytes into the ledger.
-    pub(in crate::http) async fn charge(self, context: &Context) -> Result<(), Fault> {
+    pub(crate) async fn charge(self, context: &Context) -> Result<(), Fault> {
         let Some(grant) = self.grant else { return Ok(()) };
         Ok(context.driver.change_ledger(LedgerChange::Charge(grant, self.taken)).await??)
     }

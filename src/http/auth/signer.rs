@@ -1,0 +1,55 @@
+//! The key pairs with which S3 clients sign.
+//!
+//! | access key | secret | rights |
+//! |---|---|---|
+//! | `AWS_ACCESS_KEY_ID` of the node's environment | its `AWS_SECRET_ACCESS_KEY` | all |
+//! | that of `gossip-cdn token --s3` | printed with it | those of its grant |
+//! | [`ACCESS_KEY`] | the write token | all |
+//! | [`ACCESS_KEY`], if there is no write token | [`NO_SECRET`] | those of a client that shows nothing |
+
+use actix_web::{HttpMessage as _, HttpRequest};
+use gossip_cdn_protocol::grant::Invalid;
+
+use super::Pass;
+use crate::driver::Stopped;
+use crate::http::Context;
+
+/// The access key that every node knows.
+pub const ACCESS_KEY: &str = "gossip";
+/// Its secret at a node without a write token. It proves nothing, but most S3 clients refuse to work without a pair.
+pub const NO_SECRET: &str = "gossip-cdn";
+
+/// The owner of an access key.
+pub(crate) struct Signer {
+    /// What it signs with.
+    pub(crate) secret: String,
+    pass: Option<Pass>,
+}
+
+impl Signer {
+    /// Looks an access key up; `None` if this node does not know it.
+    pub(crate) async fn of(context: &Context, access_key: &str) -> Result<Option<Self>, Stopped> {
+        let settings = &context.settings;
+        let with_all_rights = |secret: &String| Self { secret: secret.clone(), pass: Some(Pass::WriteToken) };
+        if let Some((_, secret)) = settings.key_pair.as_ref().filter(|(key, _)| key == access_key) {
+            return Ok(Some(with_all_rights(secret)));
+        }
+        if access_key == ACCESS_KEY {
+            return Ok(Some(settings.write_token.as_ref().map_or_else(|| Self { secret: NO_SECRET.into(), pass: None }, with_all_rights)));
+        }
+        let Ok(id) = access_key.parse() else { return Ok(None) };
+        let signer = context.driver.look(move |node, now| {
+            let entry = node.ledger().entry(id)?;
+            let denied = |invalid: Invalid| Pass::Denied(super::Denial::Token(invalid));
+            let pass =
+                node.check_grant(&entry.grant, now).map_or_else(denied, |()| Pass::Granted { grant: entry.grant, admin_elsewhere: true });
+            Some(Self { secret: entry.pair.as_ref()?.secret.clone(), pass: Some(pass) })
+        });
+        signer.await
+    }
+
+    /// Gives its rights to a request that has its signature. Returns whether that proves anything.
+    pub(crate) fn vouch_for(&self, request: &HttpRequest) -> bool {
+        self.pass.map(|pass| request.extensions_mut().insert(pass)).is_some()
+    }
+}

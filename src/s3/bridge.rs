@@ -1,0 +1,163 @@
+//! From actix-web to `s3s` and back. The two use different releases of the crate `http`.
+
+use std::cell::{Cell, OnceCell};
+use std::io;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use actix_web::body::{EitherBody, MessageBody, SizedStream};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::header::{self, HeaderValue};
+use actix_web::http::{Method, StatusCode};
+use actix_web::middleware::Next;
+use actix_web::web::{Bytes, Data};
+use actix_web::{HttpResponse, HttpResponseBuilder};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_shell::request;
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::dto::StreamingBlob;
+use s3s::service::S3ServiceBuilder;
+use send_wrapper::SendWrapper;
+
+use super::errors::{Failure, failure};
+use super::frames::Reframer;
+use super::{Call, Door, screening};
+use crate::http::Context;
+use crate::http::body::{Body, GivenUp};
+use crate::http::stage::Stage;
+
+/// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
+const MAX_XML: usize = 4 << 20;
+/// Most bytes that `s3s` may hold until it has checked their signature. Clients sign frames of 64 KiB to 1 MiB.
+const MAX_BUFFERED: usize = 16 << 20;
+
+static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
+    let mut config = S3Config::default();
+    config.xml_max_body_size = MAX_XML;
+    Arc::new(StaticConfigProvider::new(Arc::new(config)))
+});
+
+/// Middleware: answers the requests of S3 clients, and passes all others on.
+pub async fn divert<B: MessageBody + 'static>(request: ServiceRequest, next: Next<B>) -> actix_web::Result<ServiceResponse<EitherBody<B>>> {
+    if screening::is_s3(request.request()) {
+        Ok(Box::pin(serve(request)).await?.map_into_right_body())
+    } else {
+        Ok(next.call(request).await?.map_into_left_body())
+    }
+}
+
+async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
+    let (context, guards, completions, payload) = request.extract::<(Data<Context>, _, _, _)>().await?;
+    let call = Rc::new(Call {
+        request: request.request().clone(),
+        parameters: screening::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
+        body: Body::new(payload, context.settings.patience),
+        context,
+        guards,
+        completions,
+        signer: OnceCell::new(),
+        is_shared: Cell::new(false),
+        buffered: Cell::new(0),
+        answer: Cell::new(None),
+    });
+    if let Some(answer) = preflight(&call) {
+        return Ok(request.into_response(answer));
+    }
+    let answer = ask(&call).await.or_else(|failure| call.named(failure).to_http_response()).map_err(Problem::internal)?;
+    let answer = call.answer.take().unwrap_or_else(|| outgoing(&call, answer));
+    if let Some(given_up) = request.conn_data::<GivenUp>().filter(|_| !answer.status().is_success()) {
+        given_up.hold(call.body.clone());
+    }
+    Ok(request.into_response(answer))
+}
+
+/// Lets a page of any origin send its request. [`super::access`] judges that request itself.
+fn preflight(call: &Call) -> Option<HttpResponse> {
+    call.header("access-control-request-method").filter(|_| call.request.method() == Method::OPTIONS)?;
+    let mut answer = HttpResponse::NoContent();
+    answer
+        .insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
+        .insert_header((header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, POST, DELETE"))
+        .insert_header((header::ACCESS_CONTROL_ALLOW_HEADERS, call.header("access-control-request-headers").unwrap_or_default()));
+    Some(answer.finish())
+}
+
+async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, Failure> {
+    if call.request.method() == Method::OPTIONS {
+        return Err(failure!(InvalidRequest, "OPTIONS needs the header Access-Control-Request-Method."));
+    }
+    screening::screen(call)?;
+    let door = Door(SendWrapper::new(Rc::clone(call)));
+    let mut service = S3ServiceBuilder::new(door.clone());
+    service.set_auth(door.clone());
+    service.set_access(door.clone());
+    service.set_host(door);
+    service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
+    service.build().call(incoming(call)?).await.map_err(|error| Failure::of_problem(&Problem::internal(format_args!("{error:?}"))))
+}
+
+fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, Failure> {
+    let target = call.request.uri().path_and_query().map_or("/", |target| target.as_str());
+    let head = http1::Request::builder().method(call.request.method().as_str()).uri(target);
+    let head = call.request.headers().iter().fold(head, |head, (name, value)| head.header(name.as_str(), value.as_bytes()));
+    // `s3s` answers 411 to a stream of unknown length, so a request without a body needs an empty one.
+    let has_body = call.header("content-length").or_else(|| call.header("transfer-encoding")).is_some();
+    let body = if has_body { body_of(Rc::clone(call)).into() } else { s3s::Body::empty() };
+    head.body(body).map_err(|error| failure!(InvalidRequest, "The request cannot be read: {error}."))
+}
+
+fn body_of(call: Rc<Call>) -> StreamingBlob {
+    let is_signed = call.header("authorization").is_some();
+    let mut reframer = Reframer::new(is_signed && call.header("x-amz-content-sha256") == Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER"));
+    StreamingBlob::wrap(SendWrapper::new(call.body.clone().map(move |chunk| {
+        let chunk = chunk.map_err(io::Error::other)?;
+        call.buffered.update(|bytes| bytes + chunk.len());
+        if call.buffered.get() > MAX_BUFFERED {
+            return Err(io::Error::other(format!("a signed frame has more than {MAX_BUFFERED} bytes")));
+        }
+        Ok(reframer.pass(chunk))
+    })))
+}
+
+fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
+    let (mut head, body) = answer.into_parts();
+    let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let length = head.headers.remove("content-length").and_then(|length| length.to_str().ok()?.parse().ok());
+    let mut answer = HttpResponse::build(status);
+    for (name, value) in &head.headers {
+        answer.append_header((name.as_str(), value.as_bytes()));
+    }
+    protect(call, &mut answer, head.headers.get("content-type").and_then(|value| value.to_str().ok()).unwrap_or_default());
+    answer.insert_header(("x-amz-request-id", request::id_of(&call.request)));
+    answer.extensions_mut().insert(request::SmallLetters);
+    match length {
+        _ if status == StatusCode::NOT_MODIFIED => answer.finish(),
+        Some(length) => answer.body(SizedStream::new(length, body.map_err(io::Error::other))),
+        None => answer.body(amended(call, body.bytes().unwrap_or_default())),
+    }
+}
+
+/// Mends two details of the XML that `s3s` writes.
+fn amended(call: &Call, xml: Bytes) -> Bytes {
+    if call.parameter("attributes").is_some() {
+        // In this one answer S3 writes the entity tag without quotation marks.
+        return String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>").into();
+    }
+    // A parser would read a carriage return in a key as a line feed (XML 1.0 section 2.11).
+    if xml.contains(&b'\r') { String::from_utf8_lossy(&xml).replace('\r', "&#13;").into() } else { xml }
+}
+
+/// Keeps the scripts in an object off the node's origin, and lets other origins read what is meant for them.
+fn protect(call: &Call, answer: &mut HttpResponseBuilder, media_type: &str) {
+    if let Some(policy) = Stage::Blob.policy(media_type) {
+        answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
+    }
+    answer.insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }));
+    if call.is_shared.get() {
+        answer.insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, const { HeaderValue::from_static("*") }));
+        answer.insert_header((header::ACCESS_CONTROL_EXPOSE_HEADERS, const { HeaderValue::from_static("*") }));
+    } else {
+        answer.insert_header((header::CROSS_ORIGIN_RESOURCE_POLICY, const { HeaderValue::from_static("same-origin") }));
+    }
+}

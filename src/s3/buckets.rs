@@ -1,0 +1,132 @@
+//! Buckets and their settings.
+//!
+//! A bucket is `private` or `public-read`, and its objects are as it is. There are no other access control lists.
+
+use gossip_cdn_protocol::grant::Right;
+use gossip_cdn_protocol::object::Object;
+use s3s::{S3Request, S3Response, dto};
+
+use super::errors::{Failure, failure};
+use super::read::Found;
+use super::{Answer, Call, REGION, timestamp};
+use crate::buckets::Bucket;
+
+/// Most buckets of a page, as in S3.
+const MAX_BUCKETS: usize = 10_000;
+
+impl Call {
+    pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Failure> {
+        self.context.buckets.bucket(name)?.ok_or_else(Failure::no_bucket)
+    }
+
+    /// The owner of all buckets here.
+    pub(super) fn owner(&self) -> dto::Owner {
+        let id = format!("{:012}", self.context.buckets.owner.0);
+        dto::Owner { display_name: Some(id.clone()), id: Some(id) }
+    }
+
+    /// Whether the request's canned access control list is the public one.
+    fn wants_public(&self) -> Result<bool, Failure> {
+        match self.header("x-amz-acl") {
+            Some("private") => Ok(false),
+            Some("public-read") => Ok(true),
+            _ => Err(failure!(NotImplemented, "The only access control lists here are the canned private and public-read.")),
+        }
+    }
+
+    fn grants(&self, bucket: &str) -> Result<Vec<dto::Grant>, Failure> {
+        let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
+            grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
+            permission: Some(dto::Permission::from_static(permission)),
+        };
+        let everybody = Some("http://acs.amazonaws.com/groups/global/AllUsers".to_owned());
+        let public = self.bucket(bucket)?.is_public.then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
+        Ok(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
+    }
+}
+
+pub(super) async fn list_buckets(call: &Call, request: S3Request<dto::ListBucketsInput>) -> Answer<dto::ListBucketsOutput> {
+    let dto::ListBucketsInput { continuation_token, max_buckets, prefix, .. } = request.input;
+    let limit = max_buckets.and_then(|most| most.try_into().ok()).unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS);
+    let found = call.context.buckets.list(prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default(), limit + 1)?;
+    let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
+    let listed = |bucket: Bucket| dto::Bucket { name: Some(bucket.name), creation_date: timestamp(bucket.created), bucket_region: None };
+    let buckets = Some(found.into_iter().take(limit).map(listed).collect());
+    Ok(S3Response::new(dto::ListBucketsOutput { buckets, continuation_token, owner: Some(call.owner()), prefix }))
+}
+
+/// Succeeds also if the bucket is there, because rclone creates it before every upload.
+pub(super) async fn create_bucket(call: &Call, request: S3Request<dto::CreateBucketInput>) -> Answer<dto::CreateBucketOutput> {
+    let name = &request.input.bucket;
+    Object::new(name, "").validate().map_err(Failure::of_object)?;
+    if request.input.object_lock_enabled_for_bucket == Some(true) {
+        return Err(failure!(NotImplemented, "This node has no object lock."));
+    }
+    let is_public = request.input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
+    if is_public {
+        call.may(Right::Read)?;
+    }
+    if call.context.buckets.make(name).await? && is_public {
+        call.context.buckets.set_public(name, true).await.map_err(Failure::of_bucket)?;
+    }
+    Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
+}
+
+pub(super) async fn head_bucket(call: &Call, request: S3Request<dto::HeadBucketInput>) -> Answer<dto::HeadBucketOutput> {
+    call.bucket(&request.input.bucket)?;
+    Ok(S3Response::new(dto::HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
+}
+
+pub(super) async fn delete_bucket(call: &Call, request: S3Request<dto::DeleteBucketInput>) -> Answer<dto::DeleteBucketOutput> {
+    call.context.buckets.remove(&request.input.bucket).await.map_err(Failure::of_bucket)?;
+    Ok(S3Response::new(Default::default()))
+}
+
+pub(super) async fn get_bucket_location(
+    call: &Call,
+    request: S3Request<dto::GetBucketLocationInput>,
+) -> Answer<dto::GetBucketLocationOutput> {
+    call.bucket(&request.input.bucket)?;
+    Ok(S3Response::new(dto::GetBucketLocationOutput { location_constraint: Some(dto::BucketLocationConstraint::from_static(REGION)) }))
+}
+
+/// Says that versioning is off.
+pub(super) async fn get_bucket_versioning(
+    call: &Call,
+    request: S3Request<dto::GetBucketVersioningInput>,
+) -> Answer<dto::GetBucketVersioningOutput> {
+    call.bucket(&request.input.bucket).map(|_| S3Response::new(Default::default()))
+}
+
+/// Says that object lock is off.
+pub(super) async fn get_object_lock_configuration(
+    call: &Call,
+    request: S3Request<dto::GetObjectLockConfigurationInput>,
+) -> Answer<dto::GetObjectLockConfigurationOutput> {
+    call.bucket(&request.input.bucket).and(Err(failure!(ObjectLockConfigurationNotFoundError, "This node has no object lock.")))
+}
+
+pub(super) async fn get_bucket_acl(call: &Call, request: S3Request<dto::GetBucketAclInput>) -> Answer<dto::GetBucketAclOutput> {
+    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&request.input.bucket)?), owner: Some(call.owner()) }))
+}
+
+pub(super) async fn put_bucket_acl(call: &Call, request: S3Request<dto::PutBucketAclInput>) -> Answer<dto::PutBucketAclOutput> {
+    call.context.buckets.set_public(&request.input.bucket, call.wants_public()?).await.map_err(Failure::of_bucket)?;
+    Ok(S3Response::new(Default::default()))
+}
+
+pub(super) async fn get_object_acl(call: &Call, request: S3Request<dto::GetObjectAclInput>) -> Answer<dto::GetObjectAclOutput> {
+    let dto::GetObjectAclInput { bucket, key, version_id, .. } = request.input;
+    Found::at(call, &bucket, &key, version_id.as_deref())?;
+    Ok(S3Response::new(dto::GetObjectAclOutput { grants: Some(call.grants(&bucket)?), owner: Some(call.owner()), request_charged: None }))
+}
+
+/// Succeeds if the object is already as the client wants it.
+pub(super) async fn put_object_acl(call: &Call, request: S3Request<dto::PutObjectAclInput>) -> Answer<dto::PutObjectAclOutput> {
+    let dto::PutObjectAclInput { bucket, key, version_id, .. } = request.input;
+    Found::at(call, &bucket, &key, version_id.as_deref())?;
+    if call.wants_public()? != call.bucket(&bucket)?.is_public {
+        return Err(failure!(NotImplemented, "An object is as public as its bucket. Change the bucket, or use another one."));
+    }
+    Ok(S3Response::new(Default::default()))
+}

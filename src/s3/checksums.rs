@@ -1,0 +1,186 @@
+//! The checksums of S3, and the check of a body against everything that its client said of it.
+//!
+//! An object or a part keeps at most one checksum, among its facts, under the name of its header.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use gossip_cdn_protocol::object::TAG;
+use s3s::checksum::ChecksumHasher;
+use s3s::crypto::{Checksum as _, Md5};
+use s3s::{StdError, TrailingHeaders};
+
+use super::Call;
+use super::errors::{Failure, failure};
+use crate::http::auth::Allowance;
+
+/// The beginning of the headers with checksums.
+pub(super) const CHECKSUM: &str = "x-amz-checksum-";
+/// The header that says whether a checksum is that of all bytes, or that of the checksums of the parts.
+pub(super) const KIND: &str = "x-amz-checksum-type";
+pub(super) const FULL: &str = "FULL_OBJECT";
+pub(super) const COMPOSITE: &str = "COMPOSITE";
+
+/// See [`gossip_cdn_protocol::object::Object::facts`].
+pub(super) type Facts = BTreeMap<String, String>;
+
+/// Makes a value of `s3s` with the checksum among those facts. Its types have a field for each algorithm.
+macro_rules! with_checksum {
+    ($facts:expr, $name:ident { $($fields:tt)* }) => {{
+        let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] =
+            $crate::s3::checksums::Algorithm::ALL.map(|algorithm| $facts.get(algorithm.header()).cloned());
+        s3s::dto::$name { checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256, $($fields)* }
+    }};
+}
+pub(super) use with_checksum;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Algorithm {
+    Crc32,
+    Crc32c,
+    Crc64,
+    Sha1,
+    Sha256,
+}
+
+impl Algorithm {
+    pub(super) const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64, Self::Sha1, Self::Sha256];
+
+    pub(super) fn header(self) -> &'static str {
+        match self {
+            Self::Crc32 => "x-amz-checksum-crc32",
+            Self::Crc32c => "x-amz-checksum-crc32c",
+            Self::Crc64 => "x-amz-checksum-crc64nvme",
+            Self::Sha1 => "x-amz-checksum-sha1",
+            Self::Sha256 => "x-amz-checksum-sha256",
+        }
+    }
+
+    /// The algorithm of the checksum among those facts.
+    pub(super) fn among(facts: &Facts) -> Option<Self> {
+        Self::ALL.into_iter().find(|algorithm| facts.contains_key(algorithm.header()))
+    }
+
+    /// The algorithm of the checksum that a request has, announces or asks for.
+    pub(super) fn of(call: &Call) -> Result<Option<Self>, Failure> {
+        let sent = Self::ALL.into_iter().find(|algorithm| call.header(algorithm.header()).is_some());
+        let named = ["x-amz-trailer", "x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"].iter().find_map(|name| call.header(name));
+        let Some(name) = named.filter(|_| sent.is_none()).map(str::to_ascii_lowercase) else { return Ok(sent) };
+        let known = Self::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
+        known.map(Some).ok_or_else(|| failure!(InvalidRequest, "This node knows the checksums CRC32, CRC32C, CRC64NVME, SHA1 and SHA256."))
+    }
+}
+
+/// Computes one checksum, or none.
+pub(super) struct Summer(Option<(Algorithm, Box<ChecksumHasher>)>);
+
+impl Summer {
+    pub(super) fn new(algorithm: Option<Algorithm>) -> Self {
+        let hasher = |algorithm| ChecksumHasher {
+            crc32: (algorithm == Algorithm::Crc32).then(Default::default),
+            crc32c: (algorithm == Algorithm::Crc32c).then(Default::default),
+            crc64nvme: (algorithm == Algorithm::Crc64).then(Default::default),
+            sha1: (algorithm == Algorithm::Sha1).then(Default::default),
+            sha256: (algorithm == Algorithm::Sha256).then(Default::default),
+        };
+        Self(algorithm.map(|algorithm| (algorithm, Box::new(hasher(algorithm)))))
+    }
+
+    pub(super) fn update(&mut self, bytes: &[u8]) {
+        self.0.iter_mut().for_each(|(_, hasher)| hasher.update(bytes));
+    }
+
+    /// The name of its header, and its value in base64.
+    pub(super) fn finish(self) -> Option<(String, String)> {
+        let (algorithm, hasher) = self.0?;
+        let sums = hasher.finalize();
+        let sum = sums.checksum_crc32.or(sums.checksum_crc32c).or(sums.checksum_crc64nvme).or(sums.checksum_sha1).or(sums.checksum_sha256);
+        Some((algorithm.header().to_owned(), sum?))
+    }
+}
+
+/// An MD5 as entity tags have it.
+pub(super) fn hex(md5: Md5) -> String {
+    format!("{:032x}", u128::from_be_bytes(md5.finalize()))
+}
+
+pub(super) fn bad_digest(name: &str) -> Failure {
+    failure!(BadDigest, "The bytes that arrived do not have the {name} of the request; nothing was written.")
+}
+
+/// Watches the bytes of an object or a part on their way to the store.
+pub(super) struct Intake<'a> {
+    call: &'a Call,
+    allowance: Allowance,
+    announced: Option<u64>,
+    size: u64,
+    md5: Md5,
+    summer: Summer,
+    _permit: tokio::sync::OwnedSemaphorePermit,
+}
+
+impl<'a> Intake<'a> {
+    /// Admits the body of the request. It gets a checksum by `algorithm`, unless the request names another.
+    pub(super) async fn of_body(call: &'a Call, algorithm: Option<Algorithm>) -> Result<Self, Failure> {
+        let length = call.header("x-amz-decoded-content-length").or_else(|| call.header("content-length"));
+        Self::new(call, length.and_then(|length| length.parse().ok()), algorithm).await
+    }
+
+    /// Admits so many bytes.
+    pub(super) async fn new(call: &'a Call, announced: Option<u64>, algorithm: Option<Algorithm>) -> Result<Self, Failure> {
+        let (blobs, least) = (&call.context.blobs, announced.unwrap_or_default());
+        blobs.check_size(least)?;
+        let allowance = Allowance::of(&call.request, &call.context, least).await?;
+        let summer = Summer::new(Algorithm::of(call)?.or(algorithm));
+        Ok(Self { call, allowance, announced, size: 0, md5: Md5::new(), summer, _permit: blobs.admit(least)? })
+    }
+
+    /// Counts a chunk and passes it on.
+    pub(super) fn take(&mut self, chunk: Result<Bytes, Failure>) -> Result<Bytes, Failure> {
+        let chunk = self.allowance.take(chunk?)?;
+        self.call.buffered.set(0);
+        self.size += chunk.len() as u64;
+        self.call.context.blobs.check_size(self.size)?;
+        self.md5.update(&chunk);
+        self.summer.update(&chunk);
+        Ok(chunk)
+    }
+
+    /// Checks length and checksums, and charges the client's grant. Returns the entity tag and the checksum.
+    pub(super) async fn finish(self, trailers: Option<TrailingHeaders>) -> Result<Facts, Failure> {
+        let Self { call, size, .. } = self;
+        if let Some(announced) = self.announced.filter(|announced| *announced != size) {
+            return Err(failure!(IncompleteBody, "The body has {size} bytes instead of {announced}; nothing was written."));
+        }
+        let (tag, checksum) = (hex(self.md5), self.summer.finish());
+        // The digests of a copy's request are those of its empty body.
+        if let Some(sent) = call.header("content-md5").filter(|_| call.header("x-amz-copy-source").is_none()) {
+            let sent = STANDARD.decode(sent).ok().and_then(|sent| sent.try_into().ok()).map(u128::from_be_bytes);
+            let sent = sent.ok_or_else(|| failure!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
+            if format!("{sent:032x}") != tag {
+                return Err(bad_digest("Content-MD5"));
+            }
+        }
+        if let Some((name, sum)) = &checksum {
+            let trailers = trailers.and_then(|trailers| trailers.take()).unwrap_or_default();
+            let sent = call.header(name).or_else(|| trailers.get(name)?.to_str().ok());
+            if sent.map_or(call.header("x-amz-trailer").is_some(), |sent| sent != sum) {
+                return Err(bad_digest(name));
+            }
+        }
+        self.allowance.charge(&call.context).await?;
+        Ok(checksum.into_iter().chain([(TAG.to_owned(), tag)]).collect())
+    }
+}
+
+/// Why a body ended early. `s3s` does not export the types of these errors, so their texts have to do.
+pub(super) fn cut(error: StdError) -> Failure {
+    match error.to_string() {
+        why if why.contains("Sha256Mismatch") => bad_digest("x-amz-content-sha256"),
+        why if why.contains("SignatureMismatch") => failure!(SignatureDoesNotMatch, "A frame has a wrong signature; nothing was written."),
+        why if why.contains("timed out") => failure!(RequestTimeout, "The body arrived too slowly; nothing was written."),
+        why => failure!(IncompleteBody, "The body cannot be read to its end ({why}); nothing was written."),
+    }
+}

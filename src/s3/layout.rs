@@ -1,0 +1,42 @@
+//! Where the parts of a multipart upload lie in its object, for clients that download part by part.
+//!
+//! The fact [`PARTS`] lists runs of equal parts as `count:size:checksum`. Checksums are left out if they do not fit. If
+//! the sizes alone do not fit either, the object counts as one part.
+
+use std::ops::Range;
+
+use gossip_cdn_store::StoredPart;
+
+use super::checksums::{Algorithm, Facts};
+use super::multipart::MAX_PARTS;
+
+const PARTS: &str = "parts";
+/// Longest text of the fact, in bytes. Every node keeps it.
+const MAX_TEXT: usize = 1024;
+
+/// Notes the layout among the facts of an object, which have its checksum already.
+pub(super) fn note(facts: &mut Facts, parts: &[StoredPart]) {
+    let text = |algorithm: Option<Algorithm>| {
+        let sum = |part: &StoredPart| algorithm.and_then(|algorithm| part.facts.get(algorithm.header()).cloned()).unwrap_or_default();
+        let each: Vec<_> = parts.iter().map(|part| format!("{}:{}", part.size, sum(part))).collect();
+        each.chunk_by(String::eq).map(|run| format!("{}:{}", run.len(), run[0])).collect::<Vec<_>>().join(",")
+    };
+    let text = [Algorithm::among(facts), None].into_iter().map(text).find(|text| text.len() <= MAX_TEXT);
+    facts.extend(text.map(|text| (PARTS.to_owned(), text)));
+}
+
+/// The bytes and the checksum of each part of an object of that size; `None` if it did not come in parts.
+pub(super) fn parts(facts: &Facts, size: u64) -> Option<Vec<(Range<u64>, Facts)>> {
+    let (mut parts, mut start) = (Vec::new(), 0_u64);
+    for run in facts.get(PARTS)?.split(',') {
+        let (count, rest) = run.split_once(':')?;
+        let (length, sum) = rest.split_once(':')?;
+        let checksum = Algorithm::among(facts).filter(|_| !sum.is_empty()).map(|algorithm| (algorithm.header().to_owned(), sum.to_owned()));
+        for _ in 0..count.parse::<usize>().ok()?.min(usize::from(MAX_PARTS) - parts.len()) {
+            let end = start.checked_add(length.parse().ok()?)?;
+            parts.push((start..end, checksum.iter().cloned().collect()));
+            start = end;
+        }
+    }
+    (start == size).then_some(parts)
+}

@@ -1,0 +1,186 @@
+//! The lists of a bucket: three forms of the list of its keys, and the list of its multipart uploads.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use gossip_cdn_store::{KeyQuery, ListedObject};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use s3s::{S3Request, S3Response, dto};
+
+use super::errors::{Failure, failure};
+use super::read::{NO_VERSION, tag};
+use super::{Answer, Call, elsewhere, timestamp};
+
+/// Most entries of a page, as in S3.
+const MAX_PAGE: usize = 1000;
+/// What `encoding-type=url` escapes.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// What all lists ask for.
+struct Listing {
+    prefix: String,
+    delimiter: String,
+    limit: usize,
+    is_encoded: bool,
+}
+
+/// A page of keys, as it is sent.
+struct Page {
+    objects: Vec<dto::Object>,
+    folders: Vec<dto::CommonPrefix>,
+    /// The last key or folder, not encoded, if more follow.
+    next: Option<String>,
+}
+
+/// The length of a page, if the client asks for at most so many entries.
+pub(super) fn limit(most: Option<i32>) -> Result<usize, Failure> {
+    let most = most.map_or(Ok(MAX_PAGE), usize::try_from);
+    most.map(|most| most.min(MAX_PAGE)).map_err(|_| failure!(InvalidArgument, "The length of a page cannot be negative."))
+}
+
+impl Listing {
+    fn of(call: &Call, bucket: &str, most: Option<i32>) -> Result<Self, Failure> {
+        call.bucket(bucket)?;
+        let [prefix, delimiter, encoding] =
+            ["prefix", "delimiter", "encoding-type"].map(|name| call.parameter(name).unwrap_or_default().to_owned());
+        Ok(Self { prefix, delimiter, limit: limit(most)?, is_encoded: encoding == "url" })
+    }
+
+    fn query<'a>(&'a self, after: &'a str) -> KeyQuery<'a> {
+        KeyQuery { prefix: &self.prefix, delimiter: &self.delimiter, after, limit: self.limit }
+    }
+
+    fn text(&self, text: &str) -> Option<String> {
+        Some(if self.is_encoded { utf8_percent_encode(text, ESCAPED).collect() } else { text.to_owned() })
+    }
+
+    fn delimiter(&self) -> Option<String> {
+        self.text(&self.delimiter).filter(|delimiter| !delimiter.is_empty())
+    }
+
+    fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<Page, Failure> {
+        let (page, owner) = (call.context.buckets.keys(bucket, self.query(after))?, has_owners.then(|| call.owner()));
+        let listed = |object: ListedObject| dto::Object {
+            key: self.text(&object.key),
+            e_tag: Some(tag(object.tag, &object.hash)),
+            last_modified: timestamp(object.stamp.wall()),
+            size: object.size.try_into().ok(),
+            owner: owner.clone(),
+            storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),
+            ..Default::default()
+        };
+        let folders = page.folders.iter().map(|folder| dto::CommonPrefix { prefix: self.text(folder) }).collect();
+        Ok(Page { objects: page.objects.into_iter().map(listed).collect(), folders, next: page.next })
+    }
+}
+
+pub(super) async fn list_objects(call: &Call, request: S3Request<dto::ListObjectsInput>) -> Answer<dto::ListObjectsOutput> {
+    let dto::ListObjectsInput { bucket, encoding_type, marker, max_keys, .. } = request.input;
+    let (listing, after) = (Listing::of(call, &bucket, max_keys)?, marker.unwrap_or_default());
+    let page = listing.page(call, &bucket, &after, true)?;
+    Ok(S3Response::new(dto::ListObjectsOutput {
+        name: Some(bucket),
+        marker: listing.text(&after),
+        max_keys: listing.limit.try_into().ok(),
+        is_truncated: Some(page.next.is_some()),
+        next_marker: page.next.and_then(|next| listing.text(&next)),
+        contents: Some(page.objects),
+        common_prefixes: Some(page.folders),
+        delimiter: listing.delimiter(),
+        encoding_type,
+        // boto3 decodes every name of this form of the list except this one.
+        prefix: Some(listing.prefix),
+        request_charged: None,
+    }))
+}
+
+pub(super) async fn list_objects_v2(call: &Call, request: S3Request<dto::ListObjectsV2Input>) -> Answer<dto::ListObjectsV2Output> {
+    let dto::ListObjectsV2Input { bucket, continuation_token, encoding_type, fetch_owner, max_keys, start_after, .. } = request.input;
+    let listing = Listing::of(call, &bucket, max_keys)?;
+    let cursor = URL_SAFE_NO_PAD.decode(continuation_token.as_deref().unwrap_or_default()).ok().and_then(|key| String::from_utf8(key).ok());
+    let cursor = cursor.ok_or_else(|| failure!(InvalidArgument, "This continuation token does not belong to this list."))?;
+    let page = listing.page(call, &bucket, start_after.as_deref().unwrap_or_default().max(&cursor), fetch_owner == Some(true))?;
+    Ok(S3Response::new(dto::ListObjectsV2Output {
+        name: Some(bucket),
+        prefix: listing.text(&listing.prefix),
+        max_keys: listing.limit.try_into().ok(),
+        key_count: (page.objects.len() + page.folders.len()).try_into().ok(),
+        continuation_token,
+        is_truncated: Some(page.next.is_some()),
+        next_continuation_token: page.next.map(|next| URL_SAFE_NO_PAD.encode(next)),
+        contents: Some(page.objects),
+        common_prefixes: Some(page.folders),
+        delimiter: listing.delimiter(),
+        encoding_type,
+        start_after: start_after.and_then(|key| listing.text(&key)),
+        request_charged: None,
+    }))
+}
+
+/// Lists the winners, as S3 lists a bucket without versioning.
+pub(super) async fn list_object_versions(
+    call: &Call,
+    request: S3Request<dto::ListObjectVersionsInput>,
+) -> Answer<dto::ListObjectVersionsOutput> {
+    let dto::ListObjectVersionsInput { bucket, encoding_type, key_marker, max_keys, version_id_marker, .. } = request.input;
+    let (listing, after) = (Listing::of(call, &bucket, max_keys)?, key_marker.unwrap_or_default());
+    let page = listing.page(call, &bucket, &after, true)?;
+    let version = |dto::Object { e_tag, key, last_modified, owner, size, .. }| {
+        let (is_latest, version_id) = (Some(true), Some(NO_VERSION.to_owned()));
+        dto::ObjectVersion { e_tag, key, last_modified, owner, size, is_latest, version_id, ..Default::default() }
+    };
+    Ok(S3Response::new(dto::ListObjectVersionsOutput {
+        name: Some(bucket),
+        prefix: listing.text(&listing.prefix),
+        key_marker: listing.text(&after),
+        version_id_marker,
+        max_keys: listing.limit.try_into().ok(),
+        is_truncated: Some(page.next.is_some()),
+        next_version_id_marker: page.next.as_ref().map(|_| NO_VERSION.to_owned()),
+        next_key_marker: page.next.and_then(|next| listing.text(&next)),
+        versions: Some(page.objects.into_iter().map(version).collect()),
+        common_prefixes: Some(page.folders),
+        delimiter: listing.delimiter(),
+        encoding_type,
+        ..Default::default()
+    }))
+}
+
+pub(super) async fn list_multipart_uploads(
+    call: &Call,
+    request: S3Request<dto::ListMultipartUploadsInput>,
+) -> Answer<dto::ListMultipartUploadsOutput> {
+    let dto::ListMultipartUploadsInput { bucket, encoding_type, key_marker, max_uploads, upload_id_marker, .. } = request.input;
+    let (listing, after) = (Listing::of(call, &bucket, max_uploads)?, key_marker.unwrap_or_default());
+    let uploads = elsewhere::uploads(call, &bucket, &listing.prefix).await?;
+    // A folder is an entry without an id.
+    let entries = uploads.iter().map(|(key, id, begun)| match listing.query("").folder_of(key) {
+        Some(folder) => ((folder, None), begun),
+        None => ((key.as_str(), Some(id)), begun),
+    });
+    let after_id = upload_id_marker.as_ref().filter(|id| !id.is_empty());
+    let is_later = |(key, id): (&str, Option<&String>)| key > after.as_str() || key == after && after_id.is_some() && id > after_id;
+    let entries: BTreeMap<_, _> = entries.filter(|(place, _)| is_later(*place)).collect();
+    let mut output = dto::ListMultipartUploadsOutput {
+        bucket: Some(bucket),
+        prefix: listing.text(&listing.prefix),
+        key_marker: listing.text(&after),
+        upload_id_marker,
+        max_uploads: listing.limit.try_into().ok(),
+        is_truncated: Some(listing.limit > 0 && entries.len() > listing.limit),
+        delimiter: listing.delimiter(),
+        encoding_type,
+        ..Default::default()
+    };
+    for ((key, id), begun) in entries.into_iter().take(listing.limit) {
+        let (key, upload_id, initiated, owner) = (listing.text(key), id.cloned(), timestamp(*begun), Some(call.owner()));
+        (output.next_key_marker, output.next_upload_id_marker) = (key.clone(), upload_id.clone());
+        if upload_id.is_some() {
+            output.uploads.get_or_insert_default().push(dto::MultipartUpload { key, upload_id, initiated, owner, ..Default::default() });
+        } else {
+            output.common_prefixes.get_or_insert_default().push(dto::CommonPrefix { prefix: key });
+        }
+    }
+    Ok(S3Response::new(output))
+}

@@ -1,0 +1,137 @@
+//! Writing, copying and deleting objects.
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_protocol::object::{Object, TAG, is_kept_header};
+use gossip_cdn_protocol::version::MAX_TEXT;
+use s3s::{S3Request, S3Response, TrailingHeaders, dto};
+
+use super::checksums::{Algorithm, FULL, Facts, Intake, KIND, cut, with_checksum};
+use super::conditions::{Expected, unwritten};
+use super::errors::{Failure, failure};
+use super::read::{Found, check_name};
+use super::{Answer, Call, timestamp};
+use crate::blobs::Arrived;
+use crate::http::media;
+
+/// Most keys of one `DeleteObjects`, as in S3.
+const MAX_DELETES: usize = 1000;
+/// So many of them run at once, and share commits.
+const DELETES_AT_ONCE: usize = 64;
+
+/// The object and the media type that the headers of a request describe.
+pub(super) fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object, String), Failure> {
+    call.bucket(bucket)?;
+    check_name(key, None)?;
+    let mut object = Object::new(bucket, key);
+    let kept = call.request.headers().keys().map(|name| name.as_str()).filter(|name| is_kept_header(name));
+    object.headers = kept.filter_map(|name| Some((name.to_owned(), call.header(name)?.to_owned()))).collect();
+    if call.parameter("X-Amz-Signature").is_some() {
+        // The AWS SDK for JavaScript moves metadata into the query of a presigned URL.
+        let signed = call.parameters.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
+        object.headers.extend(signed.filter(|(name, _)| is_kept_header(name)));
+    }
+    if let Some((name, codings)) = object.headers.remove_entry("content-encoding") {
+        // This coding belongs to the request, not to the object.
+        let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
+        object.headers.extend((!codings.is_empty()).then(|| (name, codings.trim().to_owned())));
+    }
+    object.validate().map_err(Failure::of_object)?;
+    match call.header("content-type").filter(|declared| !declared.is_empty()) {
+        None => Ok((object, media::media_type(None, Some(key))?)),
+        Some(declared) if declared.len() <= MAX_TEXT && !declared.contains(char::is_control) => Ok((object, declared.to_owned())),
+        Some(_) => Err(failure!(InvalidArgument, "Content-Type may have {MAX_TEXT} bytes, and no control character.")),
+    }
+}
+
+/// The bytes of a request, without their frames.
+pub(super) fn chunks(body: Option<dto::StreamingBlob>) -> impl Stream<Item = Result<Bytes, Failure>> + Unpin {
+    stream::iter(body).flatten().map_err(cut)
+}
+
+pub(super) fn noted_tag(facts: &Facts) -> Option<dto::ETag> {
+    facts.get(TAG).cloned().map(dto::ETag::Strong)
+}
+
+/// Receives and publishes an object. Returns its facts.
+async fn put(
+    call: &Call,
+    (mut object, media_type): (Object, String),
+    mut intake: Intake<'_>,
+    chunks: impl Stream<Item = Result<Bytes, Failure>> + Unpin,
+    trailers: Option<TrailingHeaders>,
+) -> Result<Facts, Failure> {
+    let stored = call.context.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
+    let mut facts = intake.finish(trailers).await?;
+    facts.extend(Algorithm::among(&facts).map(|_| (KIND.to_owned(), FULL.to_owned())));
+    object.facts = facts.clone();
+    // A client may have removed the bucket while the bytes arrived.
+    call.bucket(&object.bucket)?;
+    let expected = Expected::of(call);
+    let condition = expected.condition(call, &object.bucket, &object.key)?;
+    let written = call.context.buckets.put(Arrived::of_object(stored, media_type, object), condition).await;
+    written.map(|()| facts).map_err(|fault| unwritten(fault, expected.tag.is_some()))
+}
+
+pub(super) async fn put_object(call: &Call, request: S3Request<dto::PutObjectInput>) -> Answer<dto::PutObjectOutput> {
+    let described = described(call, &request.input.bucket, &request.input.key)?;
+    let facts = put(call, described, Intake::of_body(call, None).await?, chunks(request.input.body), request.trailing_headers).await?;
+    Ok(S3Response::new(with_checksum!(facts, PutObjectOutput { e_tag: noted_tag(&facts), ..Default::default() })))
+}
+
+/// Reads the source like an upload. The store keeps equal bytes once, so the copy takes no room.
+pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectInput>) -> Answer<dto::CopyObjectOutput> {
+    let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = request.input;
+    let (mut object, mut media_type) = described(call, &bucket, &key)?;
+    let found = Found::source(call, &copy_source)?;
+    let (size, source) = (found.payload.size, found.payload.object.clone().unwrap_or_default());
+    if metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE) {
+        if (source.bucket, source.key) == (bucket, key) {
+            return Err(failure!(InvalidRequest, "A copy of an object onto itself must replace its metadata."));
+        }
+        (object.headers, media_type) = (source.headers, found.payload.media_type.clone());
+    }
+    let bytes = found.bytes(call, 0..size).await?;
+    let facts = put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.facts)).await?, bytes, None).await?;
+    let result =
+        with_checksum!(facts, CopyObjectResult { e_tag: noted_tag(&facts), last_modified: timestamp(call.now()), checksum_type: None });
+    Ok(S3Response::new(dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
+}
+
+/// Succeeds also if there is no such object, as in S3.
+async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Expected<'_>) -> Result<(), Failure> {
+    check_name(key, version)?;
+    call.context.buckets.delete(bucket, key, &expected.condition(call, bucket, key)?).await?;
+    Ok(())
+}
+
+pub(super) async fn delete_object(call: &Call, request: S3Request<dto::DeleteObjectInput>) -> Answer<dto::DeleteObjectOutput> {
+    let dto::DeleteObjectInput { bucket, key, version_id, if_match_size: size, if_match_last_modified_time: modified, .. } = request.input;
+    call.bucket(&bucket)?;
+    delete(call, &bucket, &key, version_id.as_deref(), Expected { size, modified, ..Expected::of(call) }).await?;
+    Ok(S3Response::new(Default::default()))
+}
+
+pub(super) async fn delete_objects(call: &Call, request: S3Request<dto::DeleteObjectsInput>) -> Answer<dto::DeleteObjectsOutput> {
+    let (bucket, dto::Delete { objects, quiet }) = (&request.input.bucket, request.input.delete);
+    call.bucket(bucket)?;
+    if objects.len() > MAX_DELETES {
+        return Err(failure!(MalformedXML, "One request may delete at most {MAX_DELETES} keys."));
+    }
+    let one = async |dto::ObjectIdentifier { key, version_id, e_tag, size, last_modified_time: modified }| {
+        let expected = Expected { tag: e_tag.as_ref().map(dto::ETag::value), other_tag: None, size, modified };
+        (delete(call, bucket, &key, version_id.as_deref(), expected).await, Some(key), version_id)
+    };
+    let (mut outcomes, mut output) = (stream::iter(objects).map(one).buffered(DELETES_AT_ONCE), dto::DeleteObjectsOutput::default());
+    while let Some((outcome, key, version_id)) = outcomes.next().await {
+        match outcome {
+            Ok(()) if quiet == Some(true) => {}
+            Ok(()) => output.deleted.get_or_insert_default().push(dto::DeletedObject { key, version_id, ..Default::default() }),
+            Err(Failure(error)) => {
+                let (code, message) = (Some(error.code().as_str().to_owned()), error.message().map(str::to_owned));
+                output.errors.get_or_insert_default().push(dto::Error { code, key, message, version_id });
+            }
+        }
+    }
+    Ok(S3Response::new(output))
+}

@@ -1,0 +1,155 @@
+"""Measures the S3 API of the release binary, one node beside one of Garage, in turn.
+
+Needs wrk, Garage (`cargo install garage`) and `cargo build --release --features jemalloc`. Both servers log every
+request into a file, and answer a write when the disk has it. A missed goal is only a figure; a failed request is an
+error.
+"""
+
+import argparse
+import atexit
+import hashlib
+import hmac
+import http.client
+import os
+import re
+import socket
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from statistics import median
+from urllib.parse import quote, urlencode
+
+from nodes import FOLDER, KEY, MIB, SECRET, Node, client, eventually, send
+
+BUCKET, CONNECTIONS, SECONDS = "figures", 32, 4
+SCRIPTS = Path(__file__).parents[2] / "benches/src"
+NOW = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+SCOPE = f"{NOW[:8]}/us-east-1/s3/aws4_request"
+QUERY = (
+    f"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={quote(f'{KEY}/{SCOPE}', safe='')}&X-Amz-Date={NOW}"
+    "&X-Amz-Expires=86400&X-Amz-SignedHeaders=host"
+)
+SIGNING_KEY = b"AWS4" + SECRET.encode()
+for step in SCOPE.split("/"):
+    SIGNING_KEY = hmac.digest(SIGNING_KEY, step.encode(), "sha256")
+
+
+def presigned(server, method, key, more=""):
+    """A signed path. boto3 would take minutes for a million."""
+    request = f"{method}\n/{BUCKET}/{key}\n{QUERY}{more}\nhost:{server}\n\nhost\nUNSIGNED-PAYLOAD"
+    said = f"AWS4-HMAC-SHA256\n{NOW}\n{SCOPE}\n{hashlib.sha256(request.encode()).hexdigest()}"
+    return f"/{BUCKET}/{key}?{QUERY}{more}&X-Amz-Signature={hmac.digest(SIGNING_KEY, said.encode(), 'sha256').hex()}"
+
+
+def node():
+    return Node("--s3-bucket", BUCKET, log=open(FOLDER / "node.log", "a"))
+
+
+def garage():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = free.getsockname()
+    settings = (SCRIPTS / "garage.toml").read_text().format(at=FOLDER, secret=SECRET, authority="%s:%d" % address)
+    (FOLDER / "garage.toml").write_text(settings)
+    os.environ.update(GARAGE_DEFAULT_ACCESS_KEY=KEY, GARAGE_DEFAULT_SECRET_KEY=SECRET, GARAGE_DEFAULT_BUCKET=BUCKET)
+    command = ["garage", "-c", FOLDER / "garage.toml", "server", "--single-node", "--default-bucket"]
+    atexit.register(subprocess.Popen(command, stderr=open(FOLDER / "garage.log", "w")).kill)
+    eventually(lambda: socket.socket().connect_ex(address) == 0)
+    return "%s:%d" % address
+
+
+def fill(server, prefix, count, size):
+    def some(first):
+        connection = http.client.HTTPConnection(server)
+        for number in range(first, count, CONNECTIONS):
+            connection.request("PUT", presigned(server, "PUT", f"{prefix}/{number:07}"), os.urandom(size))
+            answer = connection.getresponse()
+            assert (answer.read(), answer.status) == (b"", 200)
+
+    with ThreadPoolExecutor(CONNECTIONS) as pool:
+        list(pool.map(some, range(CONNECTIONS)))
+
+
+def wrk(server, script, *arguments):
+    os.sync()
+    load = ["wrk", "-t2", f"-c{CONNECTIONS}", f"-d{SECONDS}", "--timeout", "30s", "-s", SCRIPTS / script]
+    said = subprocess.check_output([*load, f"http://{server}", "--", *arguments], text=True)
+    assert "Non-2xx" not in said and "Socket errors" not in said, said
+    return float(re.search(r"Requests/sec: *(\S+)", said)[1])
+
+
+def put(server, turn):
+    """PUT of 1 KiB, requests a second (goal: at least 4)"""
+    for thread in range(2):
+        paths = (presigned(server, "PUT", f"put/{turn}-{thread}-{number}") for number in range(SECONDS * 25_000))
+        (FOLDER / f"paths{thread}").write_text("\n".join(paths))
+    return wrk(server, "put.lua", "1024", str(turn), FOLDER / "paths")
+
+
+def get(server, turn):
+    """GET of 1 KiB, requests a second (goal: at least 1.2)"""
+    if turn == 0:
+        fill(server, "get", 1000, 1024)
+    (FOLDER / "paths").write_text("\n".join(presigned(server, "GET", f"get/{number:07}") for number in range(1000)))
+    return wrk(server, "get.lua", FOLDER / "paths")
+
+
+def sync(server, turn):
+    """s5cmd sync of 10,000 files of 1 KiB, seconds (goal: at most 0.7)"""
+    (FOLDER / "files").mkdir(exist_ok=True)
+    for number in range(10_000):
+        (FOLDER / f"files/{number}").write_bytes(os.urandom(1024))
+    os.sync()
+    command = ["s5cmd", "--log", "error", "--numworkers", str(CONNECTIONS), "--endpoint-url", f"http://{server}"]
+    begun = time.monotonic()
+    subprocess.check_call([*command, "sync", f"{FOLDER}/files/", f"s3://{BUCKET}/sync/{turn}/"])
+    return time.monotonic() - begun
+
+
+def listing(server, turn):
+    """list of all keys, seconds (goal: at most 0.5)"""
+    if turn == 0:
+        fill(server, "list", arguments.keys, 0)
+    begun, count, query = time.monotonic(), 0, {"list-type": 2, "prefix": "list/"}
+    while True:
+        page = send("GET", f"http://{server}" + presigned(server, "GET", "", "&" + urlencode(sorted(query.items())))).data
+        count += page.count(b"<Key>")
+        if not (cursor := re.search(b"<NextContinuationToken>(.*?)<", page)):
+            assert count == arguments.keys, count
+            return time.monotonic() - begun
+        query["continuation-token"] = cursor[1]
+
+
+def memory():
+    served = node()
+    s3 = client(served.url, max_pool_connections=100, read_timeout=600)
+
+    def upload(number):
+        with open(FOLDER / f"large{number}", "wb") as file:
+            file.write(os.urandom(16))
+            file.truncate(1024 * MIB)
+        s3.upload_file(file.name, BUCKET, str(number))
+        assert s3.head_object(Bucket=BUCKET, Key=str(number))["ContentLength"] == 1024 * MIB
+
+    with ThreadPoolExecutor(10) as pool:
+        list(pool.map(upload, range(10)))
+    peak = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{served.process.pid}/status").read_text())[1])
+    print(f"ten multipart uploads of 1 GiB at once, ten parts of each at a time: {peak >> 10} MiB (goal: at most 256)")
+
+
+ROWS = {"put": put, "get": get, "sync": sync, "list": listing}
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("rows", nargs="+", choices=[*ROWS, "memory"])
+parser.add_argument("--pairs", type=int, default=5, help="turns of each server")
+parser.add_argument("--keys", type=int, default=1_000_000, help="keys in the list")
+parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
+arguments = parser.parse_args()
+Node.binary = arguments.binary
+if rows := [ROWS[name] for name in arguments.rows if name in ROWS]:
+    servers = node().authority, garage()
+for row in rows:
+    turns = [[row(server, turn) for server in servers] for turn in range(arguments.pairs)]
+    ours, theirs = map(median, zip(*turns))
+    print(f"{row.__doc__}: {ours:.2f}, Garage {theirs:.2f}, ratio {median(a / b for a, b in turns):.2f}", flush=True)
+if "memory" in arguments.rows:
+    memory()

@@ -1,0 +1,125 @@
+"""Real nodes on free ports, and S3 clients for them. Everything ends with the process."""
+
+import atexit
+import functools
+import http.client
+import json
+import os
+import subprocess
+import tempfile
+import time
+import unittest
+import uuid
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import boto3
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.config import Config
+from botocore.credentials import Credentials
+from botocore.exceptions import ClientError
+
+# They have the form that Garage demands, which `figures.py` compares with.
+KEY, SECRET = "GK" + "1" * 24, "2" * 64
+TOKEN = "the-write-token-of-these-tests"
+MIB = 1 << 20
+
+_folder = tempfile.TemporaryDirectory(dir=os.environ["TARGET"])
+FOLDER = Path(_folder.name)
+(FOLDER / "token").write_text(TOKEN)
+for _name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
+    del os.environ[_name]
+os.environ.update(HOME=str(FOLDER), AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET)
+os.environ.update(AWS_DEFAULT_REGION="us-east-1", AWS_REGION="us-east-1", AWS_EC2_METADATA_DISABLED="true")
+
+
+def eventually(claim):
+    deadline = time.monotonic() + 60
+    while not claim():
+        assert time.monotonic() < deadline, "it did not happen in a minute"
+        time.sleep(0.005)
+
+
+def send(method, url, body=None, headers=()):
+    """One request, exactly as given. The answer has its body in `data`."""
+    parts = urlsplit(url)
+    connection = http.client.HTTPConnection(parts.netloc, timeout=60)
+    connection.request(method, url.split(parts.netloc, 1)[1], body, dict(headers))
+    answer = connection.getresponse()
+    answer.data = answer.read()
+    connection.close()
+    return answer
+
+
+def signed(method, url, headers=()):
+    """Those headers, with a signature of version 4."""
+    request = AWSRequest(method, url, {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **dict(headers)})
+    SigV4Auth(Credentials(KEY, SECRET), "s3", "gossip").add_auth(request)
+    return dict(request.headers)
+
+
+def client(url, key=KEY, secret=SECRET, **config):
+    config = Config(**{"signature_version": "s3v4", "retries": {"total_max_attempts": 1}, **config})
+    return boto3.client("s3", endpoint_url=url, aws_access_key_id=key, aws_secret_access_key=secret, config=config)
+
+
+class Node:
+    binary = os.environ["TARGET"] + "/debug/gossip-cdn"
+
+    def __init__(self, *flags, log=None):
+        self.data, self.authority, self.log = FOLDER / uuid.uuid4().hex, "127.0.0.1:0", log
+        self.flags = [*flags] if log else [*flags, "--log", "error"]
+        self.start()
+        atexit.register(self.kill)
+        self.s3 = client(self.url)
+
+    def start(self):
+        command = [self.binary, "node", "--no-bootstrap", "--listen", self.authority, "--data", self.data, *self.flags]
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self.log, text=True)
+        with self.process.stdout as said:
+            self.url = said.readline().split()[2]
+        self.authority = urlsplit(self.url).netloc
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def ask(self, method, path):
+        """Calls the plain API as the operator."""
+        answer = send(method, self.url + path, headers={"Authorization": f"Bearer {TOKEN}", "Accept": "application/json"})
+        assert answer.status < 300, answer.data
+        return json.loads(answer.data or "null")
+
+
+@functools.cache
+def network():
+    """Three nodes of a closed network that know each other."""
+    flags = "--write-token", FOLDER / "token"
+    nodes = [Node("--closed", *flags)]
+    nodes += [Node("--join", nodes[0].ask("POST", "/invitations")["invitation"], *flags) for _ in range(2)]
+    for node in nodes:
+        eventually(lambda: [member["state"] for member in node.ask("GET", "/members")["members"]] == ["alive"] * 3)
+    return nodes
+
+
+class WithBucket(unittest.TestCase):
+    """Each test has a new bucket. It writes at the node `a`, and reads at `b`."""
+
+    def setUp(self):
+        self.a, self.b, self.c = network()
+        self.bucket = uuid.uuid4().hex
+        self.at = {"Bucket": self.bucket, "Key": "key"}
+        self.url = f"{self.a.url}/{self.bucket}/key"
+        self.a.s3.create_bucket(Bucket=self.bucket)
+
+    def read(self, key="key", **more):
+        return self.b.s3.get_object(Bucket=self.bucket, Key=key, **more)["Body"].read()
+
+    def keys(self):
+        return [found["Key"] for found in self.b.s3.list_objects_v2(Bucket=self.bucket).get("Contents", [])]
+
+    def refused(self, code, call, **arguments):
+        with self.assertRaises(ClientError) as caught:
+            call(**arguments)
+        self.assertEqual(caught.exception.response["Error"]["Code"], code, caught.exception)

@@ -1,0 +1,93 @@
+"""Uploads in parts, also when something fails."""
+
+import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+from nodes import MIB, Node, WithBucket, eventually, signed
+
+LARGE = os.urandom(5 * MIB)
+
+
+class Multipart(WithBucket):
+    def begin(self, **more):
+        self.upload = {**self.at, "UploadId": self.a.s3.create_multipart_upload(**self.at, **more)["UploadId"]}
+        self.folder = self.a.data / "uploads" / self.upload["UploadId"].split(".")[0]
+
+    def alone(self):
+        self.a = self.b = Node()
+        self.a.s3.create_bucket(Bucket=self.bucket)
+
+    def part(self, node, number, body, **more):
+        return {"PartNumber": number, "ETag": node.s3.upload_part(**self.upload, PartNumber=number, Body=body, **more)["ETag"]}
+
+    def complete(self, parts):
+        return self.b.s3.complete_multipart_upload(**self.upload, MultipartUpload={"Parts": parts})["ETag"]
+
+    def uploads(self):
+        return [upload["UploadId"] for upload in self.b.s3.list_multipart_uploads(Bucket=self.bucket).get("Uploads", [])]
+
+    def test_parts_come_in_any_order_with_gaps_at_any_node(self):
+        self.begin(ChecksumAlgorithm="CRC32", Metadata={"a": "b"})
+        self.part(self.a, 5, b"left out")
+        parts = [self.part(self.b, 9, b"end"), self.part(self.c, 2, LARGE)][::-1]
+        self.assertEqual([part["PartNumber"] for part in self.c.s3.list_parts(**self.upload)["Parts"]], [2, 5, 9])
+        self.assertEqual((self.uploads(), self.keys()), ([self.upload["UploadId"]], []))
+        with ThreadPoolExecutor() as pool:
+            (tag,) = set(pool.map(self.complete, [parts] * 3))
+        head = self.c.s3.head_object(**self.at, PartNumber=1)
+        self.assertEqual((head["ETag"], head["PartsCount"], head["Metadata"], tag[-3:]), (tag, 2, {"a": "b"}, '-2"'))
+        self.assertTrue(self.read() == LARGE + b"end")
+        self.assertEqual((self.read(PartNumber=2), self.uploads(), self.folder.exists()), (b"end", [], False))
+
+    def test_wrong_or_damaged_parts_make_no_object(self):
+        self.begin()
+        one, two = self.part(self.a, 1, b"one"), self.part(self.a, 2, b"two")
+        self.refused("EntityTooSmall", self.complete, parts=[one, two])
+        self.refused("InvalidPartOrder", self.complete, parts=[two, one])
+        self.refused("InvalidPart", self.complete, parts=[{**one, "ETag": two["ETag"]}])
+        self.refused("NoSuchUpload", self.a.s3.list_parts, **{**self.upload, "Key": "other"})
+        with open(self.folder / "1", "r+b") as part:
+            part.write(b"x")
+        self.refused("InvalidPart", self.complete, parts=[one])
+        self.c.s3.abort_multipart_upload(**self.upload)
+        self.refused("NoSuchUpload", self.complete, parts=[two])
+        self.assertEqual((self.keys(), self.folder.exists()), ([], False))
+
+    def test_a_part_that_fails_or_whose_client_vanishes_leaves_the_earlier_one(self):
+        self.alone()
+        self.begin()
+        first = self.part(self.a, 1, b"first")
+        self.refused("BadDigest", self.part, node=self.a, number=1, body=b"second", ChecksumCRC32="AAAAAA==")
+        path = f"/{self.bucket}/key?partNumber=1&uploadId={self.upload['UploadId']}"
+        headers = signed("PUT", self.a.url + path, {"Host": self.a.authority, "Content-Length": str(9 * MIB)})
+        with socket.create_connection(self.a.authority.split(":")) as connection:
+            lines = [f"PUT {path} HTTP/1.1", *map(": ".join, headers.items()), "", ""]
+            connection.sendall("\r\n".join(lines).encode() + LARGE)
+            eventually(lambda: os.listdir(self.a.data / "tmp"))
+        eventually(lambda: not os.listdir(self.a.data / "tmp"))
+        self.complete([first])
+        self.assertEqual(self.read(), b"first")
+
+    def test_a_node_that_is_killed_while_it_completes_has_the_object_or_its_parts(self):
+        self.alone()
+        self.begin()
+        parts = [self.part(self.a, number, LARGE) for number in range(1, 13)]
+        with ThreadPoolExecutor() as pool:
+            completing = pool.submit(self.complete, parts)
+            eventually(lambda: os.listdir(self.a.data / "tmp") or completing.done())
+            self.a.kill()
+        self.a.start()
+        if not self.keys():
+            self.assertIsNotNone(completing.exception(), "the client was told of success")
+        self.complete(parts)
+        self.assertTrue(self.read() == LARGE * 12)
+
+    def test_an_upload_without_a_part_for_a_week_is_removed(self):
+        self.alone()
+        self.begin()
+        os.utime(self.folder, (0, 0))
+        self.begin()
+        self.a.kill()
+        self.a.start()
+        eventually(lambda: self.uploads() == [self.upload["UploadId"]])
