@@ -102,6 +102,10 @@ impl Blobs {
         let Arrived { stored: Stored { hash, sha256, size, life, pin }, media_type, file_name, object } = arrived;
         let payload = Payload { hash, sha256, size, media_type, file_name, object };
         let write = Write { blob, change: Change::Put(payload), condition: None, copies: copies.wanted, timeout: copies.timeout };
+        if condition.is_named() {
+            // An earlier attempt may have succeeded at a node that is gone. Then these are the only bytes.
+            self.store.save_ahead(hash).await?;
+        }
         let written = self.write(write, condition, Some(life)).await;
         // From here on, only a record can keep the payload.
         drop(pin);

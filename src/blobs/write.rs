@@ -52,6 +52,10 @@ impl Condition {
         self
     }
 
+    pub(super) fn is_named(&self) -> bool {
+        self.rule.as_ref().is_some_and(|rule| rule.name.is_some())
+    }
+
     /// Fails if the condition does not hold for the winner last seen. A request with a name passes, because that winner
     /// may be its own earlier attempt.
     pub fn check(&self) -> Result<(), WriteFault> {

@@ -274,7 +274,8 @@ impl<S: Store> Node<S> {
         Ok(Self {
             history: Replica::new(me.id, config.voters, store.history(), now.instant)?,
             telling: Telling::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
-            standalone: config.standalone,
+            // With fewer seats, two founders could each be a majority of their own.
+            standalone: config.standalone && config.voters >= 3,
             proposals: proposing::Proposals::default(),
             unsaved: BTreeMap::new(),
             visibility: Visibility::default(),

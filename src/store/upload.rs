@@ -10,7 +10,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::{ContentHash, Sha256Digest};
+use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreFault};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -53,6 +53,15 @@ impl Store {
     /// Begins an upload from a client.
     pub fn upload(&self) -> Upload {
         Upload { shared: Arc::clone(&self.shared), size: 0, collected: Vec::new(), spilling: None }
+    }
+
+    /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
+    pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreFault> {
+        if let Some(bytes) = self.shared.pins.peek_waiting(hash) {
+            let row = PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), _pin: Pin::new(&self.shared, hash) };
+            self.shared.queue.send(Request::Payload(row, None)).await?;
+        }
+        Ok(())
     }
 }
 
@@ -207,6 +216,16 @@ mod tests {
         }
         assert!(fixture.files("tmp").is_empty());
         assert_eq!(fixture.files("payloads").len(), 3 + 2 * 2, "three that stand alone, and two with a tree");
+    }
+
+    #[tokio::test]
+    async fn an_upload_that_is_saved_ahead_fills_a_record_that_was_here_before() {
+        let fixture = Fixture::new();
+        fixture.persist(&[(blob(1), &write(&Record::default(), 1, 5, content(b"lock", None)))]).await;
+        let stored = fixture.upload(b"lock").await;
+        fixture.store.save_ahead(stored.hash).await.unwrap();
+        fixture.persist(&[(blob(2), &write(&Record::default(), 1, 6, content(b"other", None)))]).await;
+        assert!(fixture.after_a_crash().store.holds(stored.hash).unwrap());
     }
 
     #[tokio::test]

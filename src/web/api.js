@@ -70,6 +70,14 @@ export async function ask(path, options = {}) {
 
 export const read = async (path, options) => (await ask(path, options)).json();
 
+/** Throws if this node has other bytes for a blob than the page shows. A conditional write would need a majority. */
+const unchanged = (blob) => ask(`/blobs/${blob.id}`, { method: 'HEAD', headers: { 'if-match': blob.etag } }).catch((error) => {
+  throw [404, 410, 412].includes(error.status) ? new Refused(error.status, { detail: general.changed }) : error;
+});
+
+/** Deletes a blob, unless it has changed. */
+export const erase = (blob) => unchanged(blob).then(() => ask(`/blobs/${blob.id}`, { method: 'DELETE' }));
+
 /** Whether this page may write, as far as the node says. */
 const mayWrite = async () => (await read('/status')).may_write;
 
@@ -89,8 +97,7 @@ export function upload(file, progress, old) {
     const name = file.name ? `?name=${encodeURIComponent(file.name)}` : '';
     if (old) request.open('PUT', old.bucket ? `/-/buckets/${old.bucket}/${escaped(old.key)}` : `/blobs/${old.id}`);
     else request.open('POST', `/blobs${name}`);
-    const condition = old ? { 'if-match': old.etag } : {};
-    for (const [header, value] of Object.entries(headers({ accept: 'application/json', ...condition }))) request.setRequestHeader(header, value);
+    for (const [header, value] of Object.entries(headers({ accept: 'application/json' }))) request.setRequestHeader(header, value);
     request.upload.onprogress = (event) => progress(event.loaded);
     request.onerror = () => reject(new Unreachable('no answer'));
     request.onabort = () => reject(new DOMException('cancelled', 'AbortError'));
@@ -103,6 +110,7 @@ export function upload(file, progress, old) {
   });
   const attempt = async () => {
     await admitted();
+    if (old) await unchanged(old);
     if (cancelled) throw new DOMException('cancelled', 'AbortError');
     return once().catch(async (error) => {
       if (error.kind?.endsWith(':token-spent') && await newToken(error.message)) return attempt();

@@ -1,6 +1,6 @@
 // One blob: what it is, what is in it, where it is.
 
-import { ask, credentials, isGuarded, read } from './api.js';
+import { credentials, erase, isGuarded, read } from './api.js';
 import { folderLink } from './buckets.js';
 import { code as picture } from './code.js';
 import { confirmed, copyButton, h, show, toast } from './dom.js';
@@ -53,7 +53,7 @@ export function blobView(place, id) {
       if (!await confirmed(texts.removeTitle(name), texts.removeText, texts.remove, texts.keep)) return;
       deleting = true;
       try {
-        await ask(`/blobs/${id}`, { method: 'DELETE', headers: { 'if-match': blob.etag } });
+        await erase({ id, etag: blob.etag });
         toast(texts.removed(name));
         location.hash = back.hash;
       } catch (error) { deleting = false; toast(general.failed(why(error))); }

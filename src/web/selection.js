@@ -1,6 +1,6 @@
 // What is selected in the list of blobs, and what can be done with all of it at once.
 
-import { ask } from './api.js';
+import { erase } from './api.js';
 import { confirmed, copyButton, h, show, toast } from './dom.js';
 import { called } from './format.js';
 import { why } from './notices.js';
@@ -29,7 +29,7 @@ export function selection(draw, load) {
     if (!await confirmed(texts.removeAll(all.length), all.length === 1 ? one.removeText : texts.removeAllText, one.remove, all.length === 1 ? one.keep : one.keepAll)) return;
     let fault = null;
     for (const blob of all) {
-      const status = await ask(`/blobs/${blob.id}`, { method: 'DELETE', headers: { 'if-match': blob.etag } }).then(() => 200, (error) => {
+      const status = await erase(blob).then(() => 200, (error) => {
         if (!GONE.includes(error.status)) fault = error;
         return error.status;
       });

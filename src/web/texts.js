@@ -17,6 +17,7 @@ export const general = {
   copy: 'Copy', copied: 'Copied', copyFailed: 'The browser does not allow copying; select the text instead.',
   cancel: 'Cancel', close: 'Close',
   noToken: 'writing here needs a token.',
+  changed: 'Somebody has replaced or deleted this file meanwhile. Look at it again.',
   mayNotWrite: 'This token may not write here. Ask for one that may.',
   wrong: 'Something went wrong',
 };

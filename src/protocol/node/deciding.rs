@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::node::merging::{Via, merged};
 use crate::owner::OwnerId;
 use crate::planted::{Bug, is_planted};
+use crate::stamp::Stamp;
 use crate::store::{Store, StoreFault};
 use crate::time::Now;
 
@@ -95,10 +96,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<(), StoreFault> {
         let Some(version) = &write.version else { return Ok(()) };
-        // Other nodes would refuse every call that carries a stamp from too far ahead.
-        let (horizon, is_of_guest) =
-            (Horizon::at(now.wall), write.seal.as_ref().is_some_and(|(writer, _)| writer.owner() != OwnerId::FOUNDER));
-        if !horizon.reaches(version.stamp) || is_of_guest && !horizon.reaches_easily(version.stamp) {
+        if !is_within_reach(now, write.seal.as_ref().map_or(OwnerId::FOUNDER, |(writer, _)| writer.owner()), version.stamp) {
             return Ok(());
         }
         let key = self.records.key(write.blob);
@@ -111,4 +109,10 @@ impl<S: Store> Node<S> {
         persist.may_wait = false;
         self.want_payloads(now, from, &[(key, before, record)], Via::Given)
     }
+}
+
+/// Whether a node takes that stamp from that owner. Others would refuse every call with a stamp from too far ahead.
+pub(super) fn is_within_reach(now: Now, owner: OwnerId, stamp: Stamp) -> bool {
+    let horizon = Horizon::at(now.wall);
+    horizon.reaches(stamp) && (owner == OwnerId::FOUNDER || horizon.reaches_easily(stamp))
 }

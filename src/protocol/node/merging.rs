@@ -54,7 +54,8 @@ impl<S: Store> Node<S> {
             Via::Snapshot => Present::scan(&entries, &self.records)?,
             Via::Rumor | Via::Given | Via::Asked | Via::Shown => Present::default(),
         };
-        let is_behind = !matches!(via, Via::Snapshot | Via::Shown) && self.records.store().is_behind();
+        let is_urgent = via == Via::Snapshot || via == Via::Shown && self.membership.trusts(from);
+        let is_behind = !is_urgent && self.records.store().is_behind();
         let (room, has_room) = (self.records.room(), !is_behind && self.records.has_room_on_disk(entries.len()));
         let mut changes: Vec<(RecordKey, Record, Record)> = Vec::with_capacity(entries.len().min(room));
         let mut met = BTreeSet::new();

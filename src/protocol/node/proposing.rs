@@ -17,6 +17,7 @@ use crate::ids::{BlobId, ContentHash, NodeId};
 use crate::io::{Change, ClientCall, Outbox, Output, Reply, Token, Write, WriteFault, Written};
 use crate::member::MemberState;
 use crate::node::commands::new_content;
+use crate::node::deciding::is_within_reach;
 use crate::node::{Copying, Node};
 use crate::stamp::Stamp;
 use crate::store::{Store, StoreFault};
@@ -180,6 +181,9 @@ impl<S: Store> Node<S> {
             Err(fault) if !is_refused => return Ok(Err(fault)),
             version => version.ok(),
         };
+        if version.as_ref().is_some_and(|version| !is_within_reach(now, self.membership.me().owner(), version.stamp)) {
+            return Ok(Err(WriteFault::StampsExhausted));
+        }
         // The refusal of an informed node was right at one moment of the request, whatever is written after it.
         let seen = if is_refused && writer.is_informed { Stamp::END } else { before.join().entry(history) };
         let mut write = ConditionalWrite { history, blob, request, seen, version, replaces: before.winning_hash().is_some(), seal: None };

@@ -72,6 +72,11 @@ impl Pins {
         lock(&self.state).take_waiting(hash)
     }
 
+    /// The bytes that wait. They go on waiting, because the record of another upload may reach the queue first.
+    pub(crate) fn peek_waiting(&self, hash: ContentHash) -> Option<Bytes> {
+        lock(&self.state).waiting.get(&hash).cloned()
+    }
+
     /// Condemns a payload that no record claims, unless it is pinned. Returns whether it did.
     pub(crate) fn condemn(&self, hash: ContentHash) -> bool {
         let mut state = lock(&self.state);
