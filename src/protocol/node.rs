@@ -483,6 +483,7 @@ impl<S: Store> Node<S> {
         for (call, ..) in std::mem::take(&mut self.expelling) {
             out.push(Output::Reply(call, Reply::Forget(Err(ForgetFault::Store(fault.clone())))));
         }
+        self.proposals.abandon(out);
         self.let_go(out);
         for (call, search) in std::mem::take(&mut self.searches) {
             out.push(Output::Reply(call, Reply::Holders(Some(search.found))));

@@ -164,7 +164,10 @@ impl<S: Store> Node<S> {
                 let waiting = std::mem::take(&mut self.telling.waiting);
                 self.telling.waiting = waiting.into_iter().map(|(id, client)| (names.get(&id).map_or(id, |id| *id), client)).collect();
             }
-            Effect::Accepted(id) => self.on_accepted(id, out),
+            Effect::Accepted(id) => {
+                self.proposals.on_saved(id, now.instant, out);
+                self.on_accepted(id, out);
+            }
             // A core that gives up its key no longer writes decisions, so it does not report them either.
             Effect::Ordered(..) if self.renounced.is_some() => {}
             Effect::Ordered(id, order) => {

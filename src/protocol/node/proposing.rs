@@ -6,6 +6,7 @@
 //! 3. If another write came first, this node judges the condition again, by the record that has that write.
 //! 4. The refusal of a request with a name is ordered too, because an earlier attempt may be on its way.
 //! 5. A client learns a decision when it is on this node's disk.
+//! 6. A client waits at least until its message is on the disk, because until then only its upload keeps the bytes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -39,6 +40,8 @@ struct Writer {
     until: Instant,
     /// A message of it was delivered, so the record has every conditional write from before the client asked.
     is_informed: bool,
+    /// Its message is on its way to the disk.
+    is_saving: bool,
 }
 
 /// The clients that wait, at most [`MAX_WAITING`] in all.
@@ -61,7 +64,26 @@ impl Writer {
 impl Proposals {
     /// When the next client's patience ends.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.queued.iter().chain(self.sent.values().map(|(writer, _)| writer)).map(|writer| writer.until).min()
+        self.queued
+            .iter()
+            .chain(self.sent.values().map(|(writer, _)| writer))
+            .filter(|writer| !writer.is_saving)
+            .map(|writer| writer.until)
+            .min()
+    }
+
+    /// Answers the clients that have waited too long for a delivery.
+    fn end_waits(&mut self, now: Instant, out: &mut Outbox) {
+        let late = self.sent.extract_if(.., |_, (writer, _)| writer.until <= now && !writer.is_saving);
+        out.extend(late.map(|(_, (writer, _))| writer.fail(WriteFault::Undecided)));
+    }
+
+    /// A message of this node is on the disk.
+    pub(super) fn on_saved(&mut self, id: MessageId, now: Instant, out: &mut Outbox) {
+        if let Some((writer, _)) = self.sent.get_mut(&id) {
+            writer.is_saving = false;
+            self.end_waits(now, out);
+        }
     }
 
     /// A message is decided, in the persist `token`. Returns whether a client waits for it.
@@ -77,9 +99,10 @@ impl Proposals {
         out.extend(take(&mut self.sent).values().map(|(writer, _)| writer.fail(WriteFault::Undecided)));
     }
 
-    /// Answers all clients, because this core stops.
+    /// Lets no client wait for other nodes any more, because this one stops.
     pub(super) fn stop(&mut self, out: &mut Outbox) {
-        self.abandon(out);
+        self.sent.values_mut().for_each(|(writer, _)| writer.until = Instant(0));
+        self.end_waits(Instant(0), out);
         out.extend(self.decided.drain(..).map(|(_, writer, ..)| writer.fail(WriteFault::Undecided)));
         out.extend(self.queued.drain(..).map(|writer| writer.fail(WriteFault::NoMajority)));
     }
@@ -107,14 +130,13 @@ impl<S: Store> Node<S> {
         if self.concluding || self.leaving {
             return Ok(Err(WriteFault::NoMajority));
         }
-        queued.push_back(Writer { call, blob, write, request, until: now.instant + PATIENCE, is_informed: false });
+        queued.push_back(Writer { call, blob, write, request, until: now.instant + PATIENCE, is_informed: false, is_saving: false });
         Ok(Ok(()))
     }
 
     /// Sends the writes whose turn has come, and answers the clients that cannot wait any longer.
     pub(super) fn propose_writes(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
-        let late = self.proposals.sent.extract_if(.., |_, (writer, _)| writer.until <= now.instant);
-        out.extend(late.map(|(_, (writer, _))| writer.fail(WriteFault::Undecided)));
+        self.proposals.end_waits(now.instant, out);
         if self.proposals.queued.is_empty() {
             return Ok(());
         }
@@ -136,7 +158,7 @@ impl<S: Store> Node<S> {
                 {
                     Ok((id, sent)) => {
                         busy.extend(sent.version.is_some().then_some(sent.blob));
-                        self.proposals.sent.insert(id, (writer, sent));
+                        self.proposals.sent.insert(id, (Writer { is_saving: true, ..writer }, sent));
                     }
                     Err(fault) => self.refuse_write(writer.call, Some(self.records.key(writer.blob)), fault, out),
                 }
@@ -209,7 +231,7 @@ impl<S: Store> Node<S> {
             let record =
                 self.records.store().record(key).inspect_err(|_| out.push(writer.fail(WriteFault::Undecided)))?.unwrap_or_default();
             match decision {
-                None => self.proposals.queued.push_front(Writer { is_informed: true, ..writer }),
+                None => self.proposals.queued.push_front(Writer { is_informed: true, is_saving: false, ..writer }),
                 Some(Decision::Refused) => {
                     let fault = new_content(&writer.write, &record).err();
                     out.push(writer.fail(fault.unwrap_or(WriteFault::Unexpected(record.winning_hash()))));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::Command;
 use gossip_cdn_protocol::io::{ClientCall, Reply, WriteFault, Written};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World, key};
@@ -122,6 +123,15 @@ fn a_minority_changes_nothing_once_it_knows_and_keeps_what_it_has_sent_before() 
     world.mend(cut);
     assert_held_by(&mut world, 1);
     assert_eq!(world.record(2, key("other")).winner(), None);
+}
+
+#[test]
+fn a_client_that_cannot_wait_still_keeps_the_bytes_until_its_message_does() {
+    let mut world = voters();
+    let call = world.write(1, take(1));
+    world.ask(1, Command::Conclude);
+    assert_eq!(result(reply(&mut world, call)), Some(Err(WriteFault::Undecided)));
+    assert_held_by(&mut world, 1);
 }
 
 #[test]
