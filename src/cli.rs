@@ -12,6 +12,7 @@
 //! | `cli/list.rs`, `cli/network.rs`, `cli/doctor.rs` | lists of blobs; members; what is wrong |
 //! | `cli/bucket.rs` | buckets |
 //! | `cli/owners.rs` | inviting and expelling |
+//! | `cli/placement.rs` | the settings of a network; draining a node |
 //! | `cli/tokens.rs` | tokens and shared links |
 //! | `cli/screen.rs`, `cli/fault.rs` | output; exit codes |
 
@@ -25,6 +26,7 @@ mod list;
 mod messages;
 mod network;
 mod owners;
+mod placement;
 mod put;
 mod screen;
 mod scrub;
@@ -152,6 +154,12 @@ pub enum ClientCommand {
     /// Make a node read and check every payload it has, and fetch damaged ones again
     #[command(after_help = "Example: gossip-cdn scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
+    /// Show or change how many nodes keep each blob, and when they take over from one that is gone
+    #[command(after_help = "Example: gossip-cdn settings copies=2 away=30m")]
+    Settings(placement::SettingsArgs),
+    /// Make a node hand its copies to the others, and wait until it may be switched off
+    #[command(after_help = "Example: gossip-cdn drain --node http://127.0.0.1:7702")]
+    Drain(placement::DrainArgs),
     /// Find out what is wrong with a node, with a remedy for each fault
     #[command(after_help = "Example: gossip-cdn doctor --node http://127.0.0.1:7702")]
     Doctor(doctor::DoctorArgs),
@@ -236,6 +244,8 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Invite(arguments) => owners::invite(&screen, arguments).await,
         ClientCommand::Expel(arguments) => owners::expel(&screen, arguments).await,
         ClientCommand::Key(arguments) => owners::key(&screen, arguments).await,
+        ClientCommand::Settings(arguments) => placement::settings(&screen, arguments).await,
+        ClientCommand::Drain(arguments) => placement::drain(&screen, arguments).await,
         ClientCommand::Scrub(arguments) => scrub::run(&screen, arguments).await,
         ClientCommand::Token(arguments) => tokens::issue(&screen, arguments).await,
         ClientCommand::Tokens(arguments) => tokens::list(&screen, arguments).await,

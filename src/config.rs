@@ -24,6 +24,7 @@ use gossip_cdn_protocol::admission::{self, Invitation};
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::object;
+use gossip_cdn_protocol::placement::layout::{CopyCount, MAX_ZONE, PlacementConfig};
 use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
@@ -61,6 +62,8 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Default speed of a scrub. A guess: it reads 40 TiB in that time, at a tenth of a slow disk's speed.
 const SCRUB_RATE: Size = Size(16 << 20);
 const SCRUB_RATE_LEAST: Size = Size(1 << 10);
+/// Default speed at which a node takes copies over. A guess: half of a gigabit link.
+const REPAIR_RATE: Size = Size(64 << 20);
 const WORKERS_MOST: usize = 256;
 /// Longest cluster name, in bytes: it travels in every message.
 const CLUSTER_MOST: usize = 100;
@@ -190,6 +193,22 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RESERVE")]
     #[serde(deserialize_with = "as_flag")]
     reserve: Option<Size>,
+    /// Most bytes of blobs on this node, its cache included; 0 drains it [default: the disk less the reserve]
+    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE")]
+    #[serde(deserialize_with = "as_flag")]
+    space: Option<Size>,
+    /// Nodes of one zone may fail together, so the copies of a blob go to different zones [default: a zone of its own]
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE")]
+    #[serde(deserialize_with = "as_flag")]
+    zone: Option<String>,
+    /// How many nodes keep each blob, or all, if this node founds a network; later see `gossip-cdn settings` [default: 3]
+    #[arg(long, value_name = "N", env = "GOSSIP_CDN_COPIES")]
+    #[serde(deserialize_with = "as_flag")]
+    copies: Option<CopyCount>,
+    /// Bytes a second with which the node takes copies over from others, on average; 0 for no limit [default: 64MiB]
+    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_REPAIR_RATE")]
+    #[serde(deserialize_with = "as_flag")]
+    repair_rate: Option<Size>,
     /// Time between scrubs, which read and check every payload of the node; 0 for scrubs on request only [default: 30d]
     #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_SCRUB_INTERVAL")]
     #[serde(deserialize_with = "as_flag")]
@@ -292,6 +311,10 @@ pub struct NodeConfig {
     pub patience: Patience,
     /// Disk space kept free.
     pub reserve: Reserve,
+    /// Most bytes of payloads; if `None`, only the reserve limits them.
+    pub space: Option<u64>,
+    /// How the node takes part in placement.
+    pub placement: PlacementConfig,
     /// How often the scrub runs, and how fast.
     pub scrub: Pace,
     /// Memory for the database's pages, in bytes.
@@ -369,6 +392,12 @@ impl NodeConfig {
                 rate: within("--client-rate", client_rate, Size(0), CLIENT_RATE_MOST)?.0,
             },
             reserve: flags.reserve.or(file.reserve).map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
+            space: flags.space.or(file.space).map(|size| size.0),
+            placement: PlacementConfig {
+                copies: flags.copies.or(file.copies).or(Some(CopyCount::USUAL)),
+                zone: flags.zone.or(file.zone),
+                repair_rate: flags.repair_rate.or(file.repair_rate).unwrap_or(REPAIR_RATE).0,
+            },
             scrub: Pace {
                 interval: Some(scrub_interval).filter(|interval| !interval.is_zero()),
                 rate: within("--scrub-rate", scrub_rate, SCRUB_RATE_LEAST, Size(u64::MAX))?.0,
@@ -396,6 +425,9 @@ impl NodeConfig {
         hosts::check(self)?;
         if let Some(name) = self.bucket.as_ref().filter(|name| !object::is_bucket_name(name)) {
             return Err(ConfigError(format!("--s3-bucket (S3_BUCKET) {name:?}: {}", object::BadObject::Bucket)));
+        }
+        if self.placement.zone.as_ref().is_some_and(|zone| !(1..=MAX_ZONE).contains(&zone.len())) {
+            return Err(ConfigError(format!("--zone must be a name of 1 to {MAX_ZONE} bytes: choose another")));
         }
         if self.certificate.is_some() && self.acme.is_some() {
             return Err(ConfigError("--tls-name gets a certificate, and --tls-cert names one: leave one of them out".into()));

@@ -254,6 +254,11 @@ impl Driver {
                     Input::Fetched(transfer, results)
                 });
             }
+            Errand::Inspect(call, hashes) => {
+                let store = self.store.clone();
+                let whole = tokio::task::spawn_blocking(move || hashes.into_iter().filter(|hash| store.is_whole(*hash)).collect());
+                self.act(async move { Input::Inspected(call, whole.await.unwrap_or_default()) });
+            }
             Errand::Heartbeat(heartbeat) => {
                 if let Some(lan) = &mut self.lan {
                     lan.send(&heartbeat);
@@ -293,6 +298,7 @@ mod tests {
                 address: "http://127.0.0.1:1".into(),
                 heartbeats: false,
                 standalone: false,
+                placement: Default::default(),
                 found: false,
                 voters: 3,
                 papers: None,

@@ -10,6 +10,7 @@ pub(crate) fn store(dir: &Path) -> (Store, Writer) {
         cluster: "test".into(),
         cache_bytes: 1 << 20,
         reserve: Reserve::Bytes(0),
+        space: None,
         fresh_key: [7; 32],
         new_key: None,
         entry: None,

@@ -12,7 +12,7 @@
 //! | [`keys`], [`objects`], [`buckets`] | paths into buckets; their routes; lists and settings |
 //! | [`site`], [`stage`] | buckets as web sites; what browsers may do with a payload |
 //! | [`messages`], [`message_stream`] | the message history, and its live events |
-//! | [`status`], [`members`], [`network`], [`events`], [`metrics`], [`scrub`], [`page`] | the node |
+//! | [`status`], [`members`], [`network`], [`events`], [`metrics`], [`scrub`], [`placement`], [`page`] | the node |
 //! | [`conditional`], [`range`], [`byteranges`], [`disposition`], [`digests`], [`accept`], [`described`], [`links`], [`media`] | the syntax of HTTP, without the store |
 //! | [`tokens`] | tokens, key pairs and shared links |
 //! | [`auth`], [`errors`] | who may do what; what clients get if something fails |
@@ -45,6 +45,7 @@ mod network;
 mod objects;
 mod page;
 pub mod patience;
+mod placement;
 mod range;
 mod scrub;
 mod site;
@@ -232,6 +233,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(delete::delete_named);
     routes.add(status::status);
     routes.add(scrub::scrub);
+    routes.add(placement::placement);
+    routes.add(placement::change_placement);
     routes.add(events::events);
     routes.add(network::network);
     routes.add(members::members);

@@ -88,6 +88,18 @@ impl Blobs {
 
     /// Writes the bytes, type and name of a live version again, over all others.
     pub async fn restore(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
+        let (blobs, condition) = (self.clone(), condition.clone());
+        // The bytes may be cache. The pin keeps them until the new version does, even if the client goes away.
+        let restoring = async move {
+            let (store, record) = (blobs.store.clone(), blobs.store.blob(blob)?.unwrap_or_default());
+            let hash = record.version(version).and_then(|version| version.content.payload()).map(|payload| payload.hash);
+            let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash))).await.map_err(|_| BlobFault::Stopped)?;
+            blobs.restore_pinned(blob, version, &condition, copies).await
+        };
+        self.tasks.spawn(restoring).await.map_err(|_| BlobFault::Stopped)?
+    }
+
+    async fn restore_pinned(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
         let change = Change::Restore(version);
         let write = Write { blob: Some(blob), change, condition: None, copies: copies.wanted, timeout: copies.timeout };
         for _ in 0..RESTORE_TRIES {

@@ -91,6 +91,7 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
         findings.push(version(status.as_ref()));
         findings.push(disk(status.as_ref()));
         findings.push(damage(status.as_ref()));
+        findings.push(copies(&client.json("/-/placement").await.unwrap_or_default()));
         let known = client.json::<Value>("/members").await;
         findings.push(members(status.as_ref(), known.as_ref()));
         findings.push(history(status.as_ref(), known.as_ref()));
@@ -209,6 +210,25 @@ fn damage(status: Result<&Value, &CommandFault>) -> Finding {
             "start a node that has a good copy, or upload the same bytes again; the node keeps asking for them",
         ),
         (None, _) => Finding::unknown("payloads", "the node does not report damage"),
+    }
+}
+
+/// Whether the payloads of this node have their copies.
+fn copies(placement: &Value) -> Finding {
+    let Some(copies) = placement["copies"].as_str() else { return Finding::unknown("copies", "the node does not report them") };
+    let [kept, space, short, open] = ["kept_bytes", "space", "short", "open"].map(|name| placement[name].as_u64().unwrap_or(0));
+    let detail = format!("copies={copies}; the node keeps {} in a space of {}", bytes(kept), bytes(space));
+    if short > 0 {
+        let remedy = "start the nodes that are down; others take over after `away` (see `gossip-cdn settings`), if they have room";
+        Finding::warning("copies", format!("{detail}; {short} payloads have too few copies"), remedy)
+    } else if placement["draining"] == true {
+        Finding::warning("copies", format!("{detail}; it is being drained"), "`gossip-cdn drain` tells when it may be switched off")
+    } else if kept > space - space / 10 {
+        Finding::warning("copies", format!("{detail}, so it is nearly full"), "delete blobs, raise --space, or add a node")
+    } else if open > 0 || placement["sweeping"] == true {
+        Finding::unknown("copies", format!("{detail}; it is still counting or moving copies"))
+    } else {
+        Finding::fine("copies", detail)
     }
 }
 

@@ -93,6 +93,7 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
             ("deleted", deleted.then(|| "true".into())),
             ("limit", limit.map(|limit| limit.to_string())),
             ("after", after.clone()),
+            ("copies", (!json).then(|| "true".into())),
         ];
         let page: BlobPage = client.json(&with_query("/blobs", &query)).await?;
         screen.raw(&if json { json_entries(&page, printed > 0) } else { rows(&page) })?;
@@ -123,7 +124,11 @@ fn json_entries(page: &BlobPage, continued: bool) -> String {
 }
 
 fn rows(page: &BlobPage) -> String {
-    let row = |blob: &Value| vec![text_of(blob, "id"), text_of(blob, "created"), size_of(blob), text_of(blob, "media_type"), name_of(blob)];
+    let copies = |count: u64| format!("{count} {}", if count == 1 { "copy" } else { "copies" });
+    let copies = |blob: &Value| blob["copies"].as_u64().map(copies).unwrap_or_default();
+    let row = |blob: &Value| {
+        vec![text_of(blob, "id"), text_of(blob, "created"), size_of(blob), copies(blob), text_of(blob, "media_type"), name_of(blob)]
+    };
     table(&page.blobs.iter().map(row).collect::<Vec<_>>())
 }
 

@@ -34,11 +34,12 @@ pub(super) enum Message {
     Request(Envelope<Request>, oneshot::Sender<Result<Envelope<Answer>, Refusal>>),
 }
 
-/// An output of the core that needs the network.
+/// An output of the core that needs the network, or reads payloads.
 pub(super) enum Errand {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),
     Fetch(Fetch),
+    Inspect(PeerCall, Vec<protocol::ContentHash>),
     Heartbeat(Heartbeat),
 }
 
@@ -215,6 +216,7 @@ impl Core {
         match output {
             Output::Call(call, target, request) => self.errands.push(Errand::Call(call, target, request)),
             Output::Join(call, address, join) => self.errands.push(Errand::Join(call, address, Box::new(join))),
+            Output::Inspect(call, hashes) => self.errands.push(Errand::Inspect(call, hashes)),
             Output::Fetch(fetch) => self.errands.push(Errand::Fetch(fetch)),
             Output::Heartbeat(heartbeat) => self.errands.push(Errand::Heartbeat(heartbeat)),
             Output::Persist(persist) => {

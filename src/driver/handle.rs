@@ -10,9 +10,10 @@ use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
     AdoptFault, CallFault, ForgetFault, Holders, MemberView, NoHolder, Refusal, Said, Say, SayFault, Status, Write, WriteFault, Written,
 };
+use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::wire::{Answer, Envelope, Request};
-use gossip_cdn_protocol::{BlobId, Command, Member, Node, NodeId, Now, Reply, StoreFault};
+use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault};
 use gossip_cdn_shell::events::Feed;
 use gossip_cdn_store::{History, Life, Store};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -141,6 +142,31 @@ impl Handle {
     pub async fn holders(&self, blob: BlobId) -> Result<Option<Holders>, Stopped> {
         let Reply::Holders(holders) = self.command(Command::Holders(blob)).await? else { return Err(Stopped) };
         Ok(holders)
+    }
+
+    /// On how many live nodes each payload is kept.
+    pub async fn count(&self, payloads: &[Missing]) -> Result<Vec<usize>, Stopped> {
+        let mut counts = Vec::with_capacity(payloads.len());
+        for page in payloads.chunks(MAX_COUNTED) {
+            let Reply::Count(Some(counted)) = self.command(Command::Count(page.to_vec())).await? else { return Err(Stopped) };
+            counts.extend(counted);
+        }
+        Ok(counts)
+    }
+
+    /// The nodes at which placement may have put a payload, then its origin; `None` if this node is to keep everything.
+    pub async fn likely_holders(&self, hash: ContentHash, size: u64, origin: NodeId) -> Result<Option<Vec<Member>>, Stopped> {
+        self.look(move |node, _| {
+            let ids = node.likely_holders(hash, size)?.into_iter().chain(node.membership().is_live(origin).then_some(origin));
+            Some(ids.filter_map(|id| node.membership().member(id).cloned()).collect())
+        })
+        .await
+    }
+
+    /// Changes the settings of the network, or drains this node.
+    pub async fn change_layout(&self, change: LayoutChange) -> Result<(), LayoutFault> {
+        let Ok(Reply::Layout(result)) = self.command(Command::Layout(change)).await else { return Err(LayoutFault::Stopped) };
+        result
     }
 
     /// Introduces this node and the node at that address to each other.

@@ -7,7 +7,7 @@
 //! 5. The server does not wait for a reader that takes nothing: the socket times out ([`super::on_connect`]).
 
 use std::ops::Range;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
@@ -38,6 +38,9 @@ use super::{Context, accept};
 use crate::blobs::{self, Opened};
 use crate::peers::{self, Peers, Relay};
 
+/// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch may wait behind
+/// others, or be far from the range. A guess: a round trip between continents.
+const CACHE_PATIENCE: Duration = Duration::from_millis(250);
 /// The bytes were here.
 const HIT: &str = "gossip-cdn; hit";
 /// They were fetched, and are kept.
@@ -285,15 +288,29 @@ pub(crate) async fn open(
     here: Option<PayloadReader>,
     from: u64,
 ) -> Result<Opened, Fault> {
+    let pass_on = async |holders| {
+        let peers = request.app_data::<Data<Peers>>().ok_or(Fault::NoRoom)?.get_ref().clone();
+        let head = peers::head(&context.store, &context.settings.cluster);
+        let relay = Relay { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size };
+        Ok(context.blobs.pass_on(relay, from).await?)
+    };
+    if here.is_none()
+        && let Some(holders) = context.driver.likely_holders(payload.hash, payload.size, version.origin).await?
+    {
+        if context.store.may_cache(payload.size)
+            && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_PATIENCE, context.blobs.open(blob, payload, None, from)).await
+        {
+            return Ok(opened);
+        }
+        if let Ok(opened) = pass_on(holders).await {
+            return Ok(opened);
+        }
+    }
     match context.blobs.open(blob, payload, here, from).await {
         Err(blobs::BlobFault::NoRoom) => {}
         opened => return Ok(opened?),
     }
-    let found = context.driver.holders(blob).await?.filter(|found| found.version == version);
-    let (Some(found), Some(caller)) = (found, request.app_data::<Data<Peers>>()) else { return Err(Fault::NoRoom) };
-    let head = peers::head(&context.store, &context.settings.cluster);
-    let relay = Relay { peers: caller.get_ref().clone(), head, holders: found.holders, hash: payload.hash, size: payload.size };
-    Ok(context.blobs.pass_on(relay, from).await?)
+    pass_on(context.driver.holders(blob).await?.filter(|found| found.version == version).ok_or(Fault::NoRoom)?.holders).await
 }
 
 /// The requested parts; none if the client gets the whole. `dated` is the payload's strong date.

@@ -10,6 +10,8 @@ use gossip_cdn_protocol::grant::ledger::{LedgerFault, MAX_COUNTING, MAX_CURRENT}
 use gossip_cdn_protocol::history::message::{MAX_BODY, MessageId};
 use gossip_cdn_protocol::ids::BadName;
 use gossip_cdn_protocol::io::{AdoptFault, ForgetFault, SayFault, WriteFault};
+use gossip_cdn_protocol::placement::NoPlace;
+use gossip_cdn_protocol::placement::layout::LayoutFault;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault, VersionId};
 use gossip_cdn_shell::map::rfc3339;
 use gossip_cdn_shell::problem::Problem;
@@ -74,6 +76,8 @@ pub enum Fault {
     Coding,
     /// The disk has no room left except the reserve.
     DiskFull,
+    /// The network has no place for the upload.
+    NoPlace(NoPlace),
     /// Too many uploads are running.
     TooManyUploads,
     /// Too many writes wait for the disk.
@@ -233,8 +237,9 @@ impl Fault {
             Self::DiskFull => Problem::new(
                 StatusCode::INSUFFICIENT_STORAGE,
                 "disk-full",
-                "The disk of this node is full except for its reserve; downloads and deletes still work.",
+                "The disk of this node is full except for its reserve, or its --space is used up; downloads and deletes still work.",
             ),
+            Self::NoPlace(why) => Problem::new(StatusCode::INSUFFICIENT_STORAGE, "no-place", why.to_string()),
             Self::TooManyUploads => unavailable(
                 "too-many-uploads",
                 "This node is receiving as many uploads as it accepts at once (--max-uploads); try again later.",
@@ -427,6 +432,19 @@ impl From<LedgerFault> for Fault {
     }
 }
 
+impl From<LayoutFault> for Fault {
+    fn from(fault: LayoutFault) -> Self {
+        match fault {
+            LayoutFault::Guest => Self::OtherOwner("Only the founder's nodes change the settings of a network: ask the founder."),
+            LayoutFault::AllCopies => Self::Bad(
+                "all-copies",
+                "With copies=all no node lets go of a copy. Set a number first: `gossip-cdn settings copies=3`.".to_owned(),
+            ),
+            LayoutFault::Stopped => Self::Stopped,
+        }
+    }
+}
+
 impl From<Fault> for Problem {
     fn from(fault: Fault) -> Self {
         fault.problem()
@@ -495,6 +513,7 @@ impl From<WriteFault> for Fault {
             WriteFault::Unknown => Self::Unknown,
             WriteFault::Deleted(version) => Self::Deleted(version),
             WriteFault::NoSuchVersion => Self::NoSuchVersion,
+            WriteFault::NoPlace(why) => Self::NoPlace(why),
             WriteFault::NotHere(_) => Self::NoHolder,
             WriteFault::Object(fault) => Self::Bad("bad-object", format!("Nothing was written: {fault}.")),
             WriteFault::NoMajority => Self::NoMajority,

@@ -28,6 +28,8 @@ struct HoldersShown {
     asked: usize,
     /// How many live members there are, this one included.
     members: usize,
+    /// How many of them should keep it. Further holders have it in their cache, or are about to let go of it.
+    wanted: usize,
 }
 
 /// A node that holds a payload.
@@ -48,12 +50,14 @@ struct Holder {
 pub(super) async fn holders(_may: MayRead, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
     let blob = live(&context, &id).await?;
     let found = context.driver.holders(blob).await.map_err(Fault::from)?.ok_or(Fault::Unknown)?;
+    let copies = context.driver.look(|node, _| node.settings().copies.number()).await.map_err(Fault::from)?;
     let answer = HoldersShown {
         id: blob.to_string(),
         version: found.version.to_string(),
         holders: found.holders.into_iter().map(|holder| Holder { id: holder.id.to_string(), address: holder.address }).collect(),
         asked: found.asked,
         members: found.members,
+        wanted: found.members.min(copies.unwrap_or(usize::MAX)),
     };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
 }

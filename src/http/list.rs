@@ -2,6 +2,7 @@
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Record, WallTime};
 use gossip_cdn_shell::problem::Problem;
 use gossip_cdn_store::{ListQuery, Order, Which};
@@ -37,6 +38,8 @@ pub(super) struct ListParams {
     deleted: Option<String>,
     /// Only blobs with concurrent versions, newest first, including those whose winner is a tombstone.
     conflicts: Option<String>,
+    /// Also ask the other nodes, and tell how many keep each blob.
+    copies: Option<String>,
 }
 
 /// A page of blobs.
@@ -53,11 +56,23 @@ pub(super) struct Page {
     (status = 400, description = "Unknown order, or a cursor of another list", content_type = "application/problem+json")))]
 #[get("/blobs")]
 pub(super) async fn list(request: HttpRequest, wish: Query<ListParams>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let is_counted = wish.copies.as_deref().is_some_and(is_set);
     let query = query(wish.into_inner())?;
     let page = context.store.list(&query).map_err(Fault::from)?;
     let (origin, now) = (origin_of(&request, &context.settings), (context.wall)());
     let shown = page.entries.iter().filter(|(blob, _)| !is_foreign_object(&context, *blob));
-    let blobs = shown.filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
+    let mut blobs: Vec<_> = shown.clone().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
+    if is_counted {
+        let named = |(blob, record): &(BlobId, Record)| {
+            record.winner()?.content.payload().map(|payload| Missing {
+                hash: payload.hash,
+                size: payload.size,
+                key: context.store.key(*blob),
+            })
+        };
+        let counts = context.driver.count(&Vec::from_iter(shown.filter_map(named))).await.map_err(Fault::from)?;
+        blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts).for_each(|(blob, count)| blob.copies = Some(count));
+    }
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
 }
 

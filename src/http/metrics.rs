@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::io::Status;
+use gossip_cdn_protocol::placement::layout::PlacementStatus;
 use gossip_cdn_shell::exposition;
 use gossip_cdn_shell::problem::Problem;
 use gossip_cdn_store::{DamageCounts, Usage};
@@ -26,7 +28,8 @@ pub(super) async fn metrics(request: HttpRequest, context: Data<Context>) -> Res
     let status = context.driver.status().await.map_err(Fault::from)?;
     let mut registry = Registry::with_prefix("gossip_cdn");
     clients(&mut registry, &context);
-    gauges(&mut registry, &context, &status, &context.store.usage());
+    let placement = context.driver.look(|node, _| node.placement()).await.map_err(Fault::from)?;
+    gauges(&mut registry, &context, &status, &placement, &context.store.usage());
     counters(&mut registry, &context, &status);
     misbehaviour(&mut registry, &context, &status);
     exposition::respond(&request, &registry)
@@ -43,7 +46,7 @@ fn clients(registry: &mut Registry, context: &Context) {
     registry.register_with_unit("downloaded", "Bytes of payloads sent to clients", Unit::Bytes, downloaded_bytes.clone());
 }
 
-fn gauges(registry: &mut Registry, context: &Context, status: &Status, usage: &Usage) {
+fn gauges(registry: &mut Registry, context: &Context, status: &Status, placement: &PlacementStatus, usage: &Usage) {
     let scrub = context.scrub.state();
     let shown = [
         ("blobs", "Live blobs", usage.live_blobs),
@@ -51,6 +54,10 @@ fn gauges(registry: &mut Registry, context: &Context, status: &Status, usage: &U
         ("blobs_in_conflict", "Blobs with concurrent versions", usage.conflicts),
         ("payloads", "Payloads here", usage.payloads),
         ("payload_bytes", "Bytes of the payloads here", usage.payload_bytes),
+        ("cache_bytes", "Bytes of the payloads here that are cache", usage.cached_bytes),
+        ("space_bytes", "Bytes that this node gives to payloads", context.store.space().given),
+        ("payloads_short", "Payloads of this node with too few copies on live nodes", placement.short as u64),
+        ("payloads_open", "Payloads that this node will fetch, let go of or count again", placement.open as u64),
         ("payloads_damaged", "Payloads that are missing because their copy here was damaged", usage.damaged),
         ("scrub_running", "Whether a scrub is under way", u64::from(scrub.running)),
         ("scrub_payloads", "Payloads checked by the current or last scrub", scrub.payloads),

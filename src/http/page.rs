@@ -37,7 +37,7 @@ const SCRIPT: &str = "node.js";
 pub(super) const ASSETS: Assets = Assets(gossip_cdn_shell::assets!("../web":
     "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "buckets.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js"
     "marks.js" "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "share.js" "spread.js" "texts.js"
-    "uploads.js"));
+    "uploads.js" "placement.js"));
 
 /// The content for a client that may not read.
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node belongs to a closed network. Its page needs a token, and scripts \

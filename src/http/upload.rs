@@ -226,6 +226,7 @@ pub(super) async fn keyed(
 async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut body: Body, target: Target) -> Result<HttpResponse, Fault> {
     let headers = request.headers();
     let copies = query.copies()?;
+    super::placement::check_copies(context, copies.wanted).await?;
     if query.from_version.is_some() {
         return Err(Fault::Bad("bad-query", "from_version works only with PUT /blobs/{id}.".to_owned()));
     }
@@ -272,6 +273,7 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
 async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, body: Body) -> Result<HttpResponse, Fault> {
     let headers = request.headers();
     let copies = query.copies()?;
+    super::placement::check_copies(context, copies.wanted).await?;
     refuse_partial(headers)?;
     refuse_coding(headers)?;
     let condition = condition(headers, context, None)?;
@@ -338,6 +340,7 @@ async fn restore(
     version: &str,
 ) -> Result<HttpResponse, Fault> {
     let copies = query.copies()?;
+    super::placement::check_copies(context, copies.wanted).await?;
     let version = version.parse::<VersionId>()?;
     let condition = condition(request.headers(), context, Some(blob))?;
     let patience = context.settings.patience;

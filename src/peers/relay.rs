@@ -4,6 +4,8 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +28,8 @@ pub struct Relay {
     pub head: Envelope<()>,
     /// The holders.
     pub holders: Vec<Member>,
+    /// The place among them of the one that sent the last range. It is asked first.
+    pub preferred: Arc<AtomicUsize>,
     /// Its hash.
     pub hash: ContentHash,
     /// Its length in bytes.
@@ -38,7 +42,8 @@ impl Relay {
         let groups = groups(&range, self.size);
         let place = |at: u64| usize::try_from(at - groups.start).map_err(io::Error::other);
         let wanted = place(range.start)?..place(range.end)?;
-        for holder in &self.holders {
+        for (place, holder) in self.holders.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed)).take(self.holders.len())
+        {
             let encoded = match self.ask(holder, &groups).await {
                 Ok(encoded) => encoded,
                 Err(fault) => {
@@ -47,7 +52,10 @@ impl Relay {
                 }
             };
             match decode(self.hash, self.size, &groups, &encoded) {
-                Ok(bytes) => return Ok(Bytes::from(bytes).slice(wanted)),
+                Ok(bytes) => {
+                    self.preferred.store(place, Ordering::Relaxed);
+                    return Ok(Bytes::from(bytes).slice(wanted));
+                }
                 Err(fault) => tracing::warn!(holder = %holder.id, hash = %self.hash, "a node sent wrong bytes: {fault}"),
             }
         }

@@ -128,7 +128,7 @@ impl Courier {
                     Some((fetch, done)) if !self.has_room(&fetch) => {
                         if said.is_none_or(|said: Instant| said.elapsed() > SAID) {
                             said = Some(Instant::now());
-                            tracing::warn!("no disk space for payloads of other nodes: they are fetched when there is some (--reserve)");
+                            tracing::warn!("no disk space for payloads of other nodes: they are fetched when there is some (--space, --reserve)");
                         }
                         drop(done.send(refused(&fetch)));
                     }
@@ -149,7 +149,16 @@ fn refused(fetch: &Fetch) -> Results {
 async fn carry(client: Client, store: Store, head: Envelope<()>, fetch: Fetch, mut done: oneshot::Sender<Results>) {
     let holder = &fetch.from;
     let results = async {
-        match &fetch.wants[..] {
+        // Other transfers may have taken the room. The payloads that are left out count as failed.
+        let (mut wants, mut bookings) = (Vec::new(), Vec::new());
+        for missing in &fetch.wants {
+            if let Ok(booking) = store.book(missing.hash, missing.size, fetch.cache.contains(&missing.hash)).await {
+                wants.push(missing.clone());
+                bookings.push(booking);
+            }
+        }
+        match &wants[..] {
+            [] => refused(&fetch),
             [missing] if missing.size > SMALL => {
                 vec![(missing.hash, fetch_large(&client, &store, &head, holder, missing).await)]
             }

@@ -27,9 +27,14 @@ pub(crate) const REFUSED: Duration = Duration::from_secs(2);
 
 /// The price of answering a request.
 pub(crate) fn of_request(request: &Request) -> Duration {
-    let scans = [Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
+    let scans = [Kind::Keeps, Kind::Leaving, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
         || matches!(request, Request::History(call) if matches!(call.ask, Ask::UpdateMe(_)));
     if scans { Duration::from_millis(20) } else { Duration::from_micros(200) }
+}
+
+/// The price of reading copies that a guest wants to leave: a second for 256 MiB, but so little that it is still heard.
+pub(crate) fn of_reading(bytes: u64) -> Duration {
+    Duration::from_micros(bytes >> 8).min(PAUSED)
 }
 
 /// When each guest will have no debt any more. Only the founder can add to the guests.

@@ -17,6 +17,9 @@ use crate::ids::{BlobId, ContentHash, NodeId};
 use crate::item::{RecordKey, StateHash};
 use crate::lan::Heartbeat;
 use crate::member::{Member, MemberState};
+use crate::placement::NoPlace;
+use crate::placement::keeping::KeepingChange;
+use crate::placement::layout::{Layout, LayoutChange, LayoutFault};
 use crate::record::Record;
 use crate::store::{Missing, StoreFault};
 use crate::summary::Root;
@@ -61,6 +64,8 @@ pub enum Input {
     Persisted(Token, Result<(), StoreFault>),
     /// A transfer ended: for each payload, whether it is here durably now.
     Fetched(TransferId, Vec<(ContentHash, Result<(), FetchFault>)>),
+    /// Of the copies that were read for a peer's request, these are whole.
+    Inspected(PeerCall, Vec<ContentHash>),
     /// A datagram came over the local network, from any sender.
     Datagram(Vec<u8>),
 }
@@ -80,6 +85,8 @@ pub enum Output {
     Persist(Persist),
     /// Fetch payloads from a holder, verify them, make them durable; report with [`Input::Fetched`].
     Fetch(Fetch),
+    /// Read every byte of these copies for a peer's request; report with [`Input::Inspected`].
+    Inspect(PeerCall, Vec<ContentHash>),
     /// Send this to all nodes on the local network, as JSON.
     Heartbeat(Heartbeat),
     /// Something for logs and metrics.
@@ -181,6 +188,10 @@ pub struct Persist {
     pub incarnation: Option<u64>,
     /// The addresses that operators introduced and that never answered yet, if they changed.
     pub contacts: Option<Vec<String>>,
+    /// The whole layout, if it changed.
+    pub layout: Option<Box<Layout>>,
+    /// Changes of what this node keeps.
+    pub keeping: Vec<(ContentHash, KeepingChange)>,
     /// The whole ledger of grants, if it changed.
     pub ledger: Option<Vec<LedgerEntry>>,
     /// Changes of the message history, in this order.
@@ -212,6 +223,8 @@ pub struct Fetch {
     pub from: Target,
     /// What to fetch: one payload of any size, or several small ones.
     pub wants: Vec<Missing>,
+    /// Those of them that become cache, because only readers want them.
+    pub cache: Vec<ContentHash>,
 }
 
 /// Why a fetch of a payload failed.
@@ -242,6 +255,10 @@ pub enum Command {
     Want(Missing),
     /// List the nodes that hold the winner's payload durably.
     Holders(BlobId),
+    /// Count the kept copies of at most [`crate::wire::MAX_COUNTED`] payloads.
+    Count(Vec<Missing>),
+    /// Change the settings of the network, or drain this node.
+    Layout(LayoutChange),
     /// Contact the node at that address.
     Introduce(String),
     /// Issue, revoke or charge a grant.
@@ -360,6 +377,10 @@ pub enum Reply {
     Want(Result<(), NoHolder>),
     /// To [`Command::Holders`]; `None` if the blob has no payload.
     Holders(Option<Holders>),
+    /// To [`Command::Count`], in its order; `None` if the node stops.
+    Count(Option<Vec<usize>>),
+    /// To [`Command::Layout`]. The change is durable here.
+    Layout(Result<(), LayoutFault>),
     /// To [`Command::Introduce`].
     Introduce(Result<Member, CallFault>),
     /// To [`Command::Ledger`]. A new grant and a revocation are durable here, and now spread.
@@ -411,6 +432,8 @@ pub enum WriteFault {
     NotHere(ContentHash),
     /// The bucket, key or headers break a rule, or do not belong to the GUID.
     Object(crate::object::BadObject),
+    /// The network has no place for the payload.
+    NoPlace(NoPlace),
     /// The GUID names another owner.
     OtherOwner,
     /// Too many writes wait for the disk.

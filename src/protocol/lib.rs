@@ -33,7 +33,7 @@
 //!
 //! | values | state machines | interfaces |
 //! |---|---|---|
-//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`object`], [`signing`], [`admission`], [`grant`], [`horizon`], [`conditional`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
+//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`object`], [`signing`], [`admission`], [`grant`], [`horizon`], [`conditional`], [`placement`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
 
 pub mod admission;
 mod allowance;
@@ -53,6 +53,7 @@ pub mod node;
 pub mod object;
 pub mod owner;
 pub mod parts;
+pub mod placement;
 pub mod planted;
 pub mod receipts;
 pub mod reconciliation;

@@ -14,6 +14,7 @@
 
 mod admitting;
 mod commands;
+mod counting;
 mod deciding;
 mod exchanging;
 mod expelling;
@@ -22,12 +23,16 @@ mod granting;
 mod hearing;
 mod history;
 mod identity;
+mod letting_go;
 mod meeting;
 mod merging;
+mod offering;
 mod owning;
 mod peers;
+mod placing;
 mod probing;
 mod proposing;
+mod reviewing;
 mod showing;
 mod snapshot;
 mod work;
@@ -57,6 +62,8 @@ use crate::membership::contacts::Contacts;
 use crate::membership::probing::Probes;
 use crate::membership::schedule::Schedule;
 use crate::node::history::Telling;
+use crate::node::placing::Placing;
+use crate::placement::layout::{LayoutFault, PlacementConfig};
 use crate::receipts::{Copies, Owed};
 use crate::reconciliation::{Reconciliation, ReconciliationStep, Served};
 use crate::records::Records;
@@ -88,6 +95,8 @@ pub struct Config {
     pub bootstraps: Vec<String>,
     /// Whether heartbeats are exchanged on the local network.
     pub heartbeats: bool,
+    /// How this node takes part in placement.
+    pub placement: PlacementConfig,
     /// Whether to found a message history if this node belongs to none.
     pub found: bool,
     /// The operator named no bootstrap node. So this node may found a history when a conditional write needs one.
@@ -122,6 +131,11 @@ enum Purpose {
     Receipts(NodeId),
     Grants(NodeId),
     Holds(NodeId, ClientCall),
+    Layout(NodeId),
+    /// For that client, or for a review.
+    Census(NodeId, Option<ClientCall>),
+    /// The question with that number.
+    Leaving(NodeId, u64),
     History(NodeId, Asked),
     Introduction(String, Option<ClientCall>),
     /// The second direct call of a probe.
@@ -145,6 +159,12 @@ struct After {
     /// Replies that reveal what is being persisted.
     replies: Vec<(ClientCall, Reply)>,
     forgotten: Option<(ClientCall, Member)>,
+    /// The client that changed the layout.
+    arranged: Option<ClientCall>,
+    /// The persist lets go of copies, so their marks end with it.
+    unmarks: bool,
+    /// The payloads whose keeping it changes. A review meanwhile has seen their old state, so they get another.
+    reviewed: Vec<crate::ids::ContentHash>,
     /// The client that issued or revoked a grant.
     granted: Option<ClientCall>,
 }
@@ -156,6 +176,7 @@ impl After {
         out.extend(calls.map(|call| Output::Reply(call, Reply::Write(Err(WriteFault::Store(fault.clone()))))));
         let forget = self.forgotten.map(|(call, _)| Output::Reply(call, Reply::Forget(Err(ForgetFault::Store(fault.clone())))));
         out.extend(forget);
+        out.extend(self.arranged.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutFault::Stopped)))));
         out.extend(self.granted.map(|call| Output::Reply(call, Reply::Ledger(Err(LedgerFault::Store(fault.clone()))))));
     }
 }
@@ -211,6 +232,7 @@ pub struct Node<S> {
     served: Served,
     snapshot: Snapshot,
     transfers: Transfers,
+    placing: Placing,
     copies: Copies,
     owed: Owed,
     searches: BTreeMap<ClientCall, HolderSearch>,
@@ -281,6 +303,7 @@ impl<S: Store> Node<S> {
             visibility: Visibility::default(),
             showings: vec![],
             unanswered: vec![],
+            placing: Placing::new(config.placement, store.layout()?),
             ledger: Ledger::new(store.ledger()?),
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
@@ -400,6 +423,7 @@ impl<S: Store> Node<S> {
             self.vouches.first(),
             self.spread.deadline(),
             self.transfers.deadline(),
+            self.placing.deadline(),
             self.copies.deadline(),
             self.lan.as_ref().map(Lan::deadline),
             self.snapshot.deadline(),
@@ -424,6 +448,7 @@ impl<S: Store> Node<S> {
             Input::Joined(call, result) => self.on_joined(now, call, result, out),
             Input::Persisted(token, result) => self.on_persisted(now, token, result, out)?,
             Input::Fetched(transfer, results) => self.on_fetched(now, transfer, results, out),
+            Input::Inspected(call, whole) => self.on_inspected(now, call, &whole, out)?,
             Input::Datagram(bytes) => self.on_datagram(now, &bytes, out),
         }
         Ok(())
@@ -442,6 +467,12 @@ impl<S: Store> Node<S> {
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
         out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
+        out.extend(after.arranged.map(|call| Output::Reply(call, Reply::Layout(Ok(())))));
+        if after.unmarks {
+            self.placing.letting_go.unmark();
+        }
+        self.note_records(now, &after.keys)?;
+        after.reviewed.into_iter().for_each(|hash| self.placing.agenda.note(hash, now.instant));
         self.unsettled.extend(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
@@ -498,6 +529,8 @@ impl<S: Store> Node<S> {
         self.end_vouches(Instant(u64::MAX), out);
         self.proposals.stop(out);
         self.end_showings(Instant(u64::MAX), out);
+        self.drop_censuses(out);
+        self.placing.letting_go.refuse_all(out);
         self.settle_copies(Instant(u64::MAX), out);
         tell_no_holder(self.transfers.drop_all(), out);
     }
@@ -549,7 +582,7 @@ impl<S: Store> Node<S> {
     /// Asks for a change to be made durable, and numbers it. `after` says what to do then.
     fn persist(&mut self, persist: Persist, after: After, out: &mut Outbox) -> Token {
         let token = Token(self.number());
-        self.after.insert(token, after);
+        self.after.insert(token, After { reviewed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..after });
         out.push(Output::Persist(Persist { token, ..persist }));
         token
     }
@@ -580,13 +613,21 @@ fn refuse(fault: &StoreFault, key_taken: bool, input: Input, cluster: &str, out:
     let (call, command) = match input {
         Input::Command(call, command) => (call, command),
         Input::Request(call, _) => return out.push(Output::Answer(call, Err(Refusal::Stopped { cluster: cluster.to_owned() }))),
-        Input::Tick | Input::Answered(..) | Input::Joined(..) | Input::Persisted(..) | Input::Fetched(..) | Input::Datagram(_) => return,
+        Input::Tick
+        | Input::Answered(..)
+        | Input::Joined(..)
+        | Input::Persisted(..)
+        | Input::Fetched(..)
+        | Input::Inspected(..)
+        | Input::Datagram(_) => return,
     };
     let reply = match command {
         Command::Write(_) => Reply::Write(Err(if key_taken { WriteFault::KeyTaken } else { WriteFault::Store(fault.clone()) })),
         Command::MakeVisible(_) => Reply::Visible(false),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
         Command::Holders(_) => Reply::Holders(None),
+        Command::Count(_) => Reply::Count(None),
+        Command::Layout(_) => Reply::Layout(Err(LayoutFault::Stopped)),
         Command::Ledger(_) => Reply::Ledger(Err(LedgerFault::Store(fault.clone()))),
         Command::Introduce(_) => Reply::Introduce(Err(CallFault::Refused(fault.to_string()))),
         Command::Say(_) => Reply::Say(Err(if key_taken { SayFault::KeyTaken } else { SayFault::Store(fault.clone()) })),

@@ -87,6 +87,16 @@ bugs! {
     VoteTakenForMajority = "vote-taken-for-majority",
     /// A node that starts again reuses names that it may have sent and forgotten.
     NameGivenTwice = "name-given-twice",
+    /// A node says "here" of a copy that it is leaving.
+    NoMark = "no-mark",
+    /// A node marks a copy only when it has the answers.
+    MarkAfterAsking = "mark-after-asking",
+    /// A "here" to an earlier question counts.
+    StaleAnswerCounted = "stale-answer-counted",
+    /// A node says "here" of cache.
+    CacheCounted = "cache-counted",
+    /// A node says "here" although other records name the payload on its disk.
+    NamesUnchecked = "names-unchecked",
     /// A node takes a claim without checking its signatures.
     ClaimUnchecked = "claim-unchecked",
     /// A node believes what a guest says of the state of other owners' nodes.

@@ -13,6 +13,9 @@ use crate::history::disk::HistoryStore;
 use crate::history::memory::MemoryHistory;
 use crate::ids::ContentHash;
 use crate::item::{Item, KeyHash, RecordKey};
+use crate::owner::OwnerId;
+use crate::placement::keeping::{LocalCopy, Names, Space};
+use crate::placement::layout::Layout;
 use crate::record::Record;
 use crate::records::{SCAN_PAGE, first_key, next_key};
 use crate::sketch::SketchHasher;
@@ -89,6 +92,48 @@ pub trait Store {
     /// At most `limit` committed records that name a payload, from `from` on. A store without such an index names none.
     fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
         Ok(Vec::new())
+    }
+
+    /// The copy of a payload, if it is here durably. This method and the next seven serve placement; with their defaults
+    /// a store keeps everything.
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+        Ok(self.holds(hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
+    }
+
+    /// The committed names of a payload; `None` if no live version names it.
+    fn names(&self, _hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+        Ok(None)
+    }
+
+    /// At most `limit` payloads that committed records claim, here or not, after `after` in the order of hashes.
+    fn claimed(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        Ok(vec![])
+    }
+
+    /// At most `limit` missing payloads whose kept copy was damaged.
+    fn damaged(&self, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        Ok(vec![])
+    }
+
+    /// Whether the store waits for a payload: its copy was damaged, a part of it has come, or the bytes of a covered
+    /// version stay until it comes.
+    fn awaits(&self, _hash: ContentHash) -> Result<bool, StoreFault> {
+        Ok(false)
+    }
+
+    /// Bytes of the live versions whose GUIDs name a guest.
+    fn published(&self, _guest: OwnerId) -> u64 {
+        0
+    }
+
+    /// The space for payloads.
+    fn space(&self) -> Space {
+        Space::default()
+    }
+
+    /// The layout that was persisted last.
+    fn layout(&self) -> Result<Layout, StoreFault> {
+        Ok(Layout::default())
     }
 
     /// Bytes of all payloads here.

@@ -82,6 +82,8 @@ struct Want {
     ready: (Instant, u64),
     pause: Duration,
     waiters: Vec<ClientCall>,
+    /// Only readers want it. It may take the room of a small transfer, so that they do not wait for a repair.
+    is_cache: bool,
 }
 
 /// Which node to ask for a payload.
@@ -176,6 +178,7 @@ impl Transfers {
         let surplus = want.candidates.len().saturating_sub(8);
         want.candidates.drain(..surplus);
         want.claim(missing, waiter.is_some());
+        want.is_cache &= waiter.is_some();
         let taken = waiter.is_none() || want.waiters.len() < MAX_WAITERS;
         want.waiters.extend(waiter.filter(|_| taken));
         let (idle, ready) = (want.running.is_empty(), want.has_room() && !self.blocked.contains(&hash));
@@ -187,6 +190,21 @@ impl Transfers {
             self.defer(hash, soon);
         }
         taken
+    }
+
+    /// The same for a reader at a node that does not keep everything. A payload that was not wanted yet becomes cache.
+    pub(crate) fn want_as_cache(&mut self, missing: Missing, candidates: &[NodeId], waiter: ClientCall, now: Instant) -> bool {
+        let (hash, is_new) = (missing.hash, !self.wants(missing.hash));
+        let taken = self.want(missing, candidates, Some(waiter), now);
+        self.wants.entry(hash).and_modify(|want| want.is_cache |= is_new);
+        taken
+    }
+
+    /// Drops a want whose time has not come, unless a transfer has begun.
+    pub(crate) fn drop_planned(&mut self, hash: ContentHash, now: Instant) {
+        if self.wants.get(&hash).is_some_and(|want| want.ready.0 > now && want.running.is_empty() && want.waiters.is_empty()) {
+            self.drop_want(hash);
+        }
     }
 
     /// Whether there is room for one more want. If necessary, drops the want that pauses longest, which the store names
@@ -214,6 +232,7 @@ impl Transfers {
             ready,
             pause: FIRST_PAUSE,
             waiters: waiter.into_iter().collect(),
+            is_cache: false,
         };
         self.wants.insert(hash, want);
         true
@@ -253,7 +272,7 @@ impl Transfers {
     /// Chooses the node to ask for a payload that [`Self::due`] named.
     pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
         let Some(want) = self.wants.get(&hash) else { return Choice::Nobody };
-        let large = want.missing.size > SMALL;
+        let large = want.missing.size > SMALL && !(want.is_cache && want.running.is_empty());
         let at_it: Vec<NodeId> = want.running.iter().filter_map(|transfer| self.holder(*transfer)).collect();
         let candidates: Vec<NodeId> = want.usable(members).filter(|node| !at_it.contains(node)).collect();
         if let Some(candidate) = candidates.iter().find(|node| self.is_free(members.account(**node), large)) {
@@ -297,9 +316,10 @@ impl Transfers {
                 wants.push(want.missing.clone());
             }
         }
+        let cache = hashes.iter().copied().filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache)).collect();
         let large = wants.first().is_some_and(|missing| missing.size > SMALL);
         self.running.insert(transfer, Running { from, account: members.account(from), large, hashes: hashes.into_iter().collect() });
-        Some(Fetch { transfer, from: target, wants })
+        Some(Fetch { transfer, from: target, wants, cache })
     }
 
     /// The holders of a payload are all busy, so it waits for the end of a transfer.

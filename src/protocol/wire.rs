@@ -10,6 +10,7 @@
 //! | `i` | incarnation of the sender | | `s` | number of a sketch kept for the peer |
 //! | `o` | the sender is occupied: it wants no cells | `f` | fingerprint of the message history |
 //! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of grants |
+//! | `l` | fingerprint of the layout | | | |
 //!
 //! Every list has a bound here, and every number lies within the [`Horizon`]. A reader refuses a message that exceeds
 //! them as malformed.
@@ -19,6 +20,7 @@ mod grants;
 mod members;
 mod packed;
 mod payloads;
+mod placement;
 mod records;
 mod snapshot;
 
@@ -36,6 +38,7 @@ pub use calls::{Answer, Kind, Request};
 pub use grants::Grants;
 pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
 pub use payloads::{Holds, HoldsAnswer, PayloadRequest, PayloadsRequest, Receipt, Receipts};
+pub use placement::{Keeps, Leaving, MAX_COUNTED};
 pub use records::{
     CellsAnswer, CellsRequest, Compared, Digest, ItemsAnswer, ItemsRequest, PartitionsAnswer, PartitionsRequest, RecordsAnswer,
     RecordsRequest, SketchesAnswer, SketchesRequest,

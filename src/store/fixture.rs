@@ -16,7 +16,15 @@ use super::{OpenError, Options, Reserve, Store, Stored, Writer};
 pub(super) const CLUSTER: &str = "test";
 
 pub(super) fn options() -> Options {
-    Options { cluster: CLUSTER.into(), cache_bytes: 1 << 20, reserve: Reserve::Bytes(0), fresh_key: [7; 32], new_key: None, entry: None }
+    Options {
+        cluster: CLUSTER.into(),
+        cache_bytes: 1 << 20,
+        reserve: Reserve::Bytes(0),
+        space: None,
+        fresh_key: [7; 32],
+        new_key: None,
+        entry: None,
+    }
 }
 
 /// A store whose writer runs until the fixture is dropped.

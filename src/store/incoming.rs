@@ -175,7 +175,7 @@ impl Incoming {
     fn settle(&self) -> Result<(), PutFault> {
         let Self { shared, arrival, .. } = self;
         let (hash, size) = (arrival.hash, arrival.size);
-        let mut row = PayloadRow { hash, size, inline: None, _pin: Pin::new(shared, hash) };
+        let mut row = PayloadRow { hash, size, inline: None, is_cache: shared.space.is_for_cache(hash), _pin: Pin::new(shared, hash) };
         if size > INLINE_MAX as u64 {
             shared.pins.wait_until_spared(hash);
             let is_alone = size <= TREELESS_MAX as u64;

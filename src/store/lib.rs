@@ -25,12 +25,14 @@
 //! | `upload`, `multipart` | payloads from clients, whole and in parts |
 //! | `incoming` | large payloads on their way from peers; `arrivals`: which of their bytes are here; `arriving`: their readers |
 //! | `payloads` | reads payloads; `tree`: their hash trees; `pins`: payloads that must not be collected; `hot`: a memory cache of files that are read often; `verified`: payloads that were checked since the start; `damage`: copies that failed the check |
+//! | `space`, `copies` | the bytes that the node gives, and its cache; what placement reads |
 //! | `history` | messages: what is kept, decided and delivered |
 //! | `list`, `objects` | pages of blobs, and of the keys in a bucket |
 //! | `scrub` | reads and checks everything at intervals; `inspection`: checks one payload |
 //! | `opening` | the first transaction: identity, incarnation, sweep; `older`: folders of format 5 |
 
 mod base;
+mod copies;
 #[cfg(test)]
 mod fixture;
 mod folder;
@@ -45,11 +47,13 @@ mod opening;
 mod payloads;
 mod reserve;
 mod scrub;
+mod space;
 mod tables;
 mod upload;
 mod view;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -63,6 +67,9 @@ use gossip_cdn_protocol::conditional::{Decision, Subject};
 use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey};
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::placement::layout::{Layout, NetworkSettings};
 use gossip_cdn_protocol::records::first_key;
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::sketch::SketchHasher;
@@ -88,6 +95,7 @@ pub use payloads::pins::Pin;
 pub use payloads::tree::{decode, groups};
 pub use payloads::{FirstReading, PayloadReader, PutFault, ReadFault};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
+pub use space::Booking;
 pub use upload::{Stored, Upload};
 pub use writer::Writer;
 pub use writer::queue::{Reply, Room};
@@ -144,6 +152,8 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Disk space that uploads leave free.
     pub reserve: Reserve,
+    /// Most bytes of payloads; if `None`, only the reserve limits them.
+    pub space: Option<u64>,
     /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
     /// Why the node takes a new key, if it does. It keeps its blobs.
@@ -205,11 +215,22 @@ pub struct Usage {
     /// Missing payloads whose copy here was damaged.
     #[serde(default)]
     pub damaged: u64,
+    /// The payloads here that are cache.
+    #[serde(default)]
+    pub cached: u64,
+    /// Bytes of these payloads.
+    #[serde(default)]
+    pub cached_bytes: u64,
+    /// For each guest, the bytes of the live versions whose GUIDs name it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub published: BTreeMap<OwnerId, u64>,
 }
 
 /// The disk that the folder is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
+    /// All its bytes.
+    pub size: u64,
     /// Bytes free, the reserve included.
     pub free: u64,
     /// Bytes that uploads leave free.
@@ -236,6 +257,7 @@ struct Shared {
     /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote something.
     counted: Mutex<Option<Summary>>,
     hot: Hot,
+    space: space::SpaceState,
     /// Bytes that the journal has and the tables do not.
     unsettled: AtomicU64,
     /// Whether a background thread is putting some of them into the tables.
@@ -392,7 +414,13 @@ impl Store {
             return Ok(());
         }
         self.shared.require_room(size)?;
-        let row = PayloadRow { hash, size, inline: Some(bytes), _pin: Pin::new(&self.shared, hash) };
+        let row = PayloadRow {
+            hash,
+            size,
+            inline: Some(bytes),
+            is_cache: self.shared.space.is_for_cache(hash),
+            _pin: Pin::new(&self.shared, hash),
+        };
         self.shared.queue.ask(|reply| Request::Payload(row, Some(reply))).await?;
         lock(&self.shared.traffic).kept += size;
         Ok(())
@@ -408,9 +436,12 @@ impl Store {
         *lock(&self.shared.traffic)
     }
 
-    /// Whether that many bytes can be stored without touching the reserve.
-    pub fn room_for(&self, bytes: u64) -> io::Result<bool> {
-        self.shared.room_for(bytes)
+    /// Pins a payload for a write that names it without bringing its bytes. If it is here afterwards, it stays. Blocks
+    /// while it is being removed.
+    pub fn pin(&self, hash: ContentHash) -> Pin {
+        let pin = Pin::new(&self.shared, hash);
+        self.shared.pins.wait_until_spared(hash);
+        pin
     }
 
     /// How much of the disk is free, and how much of that is the reserve.
@@ -447,10 +478,11 @@ impl Moment {
     pub fn payload(self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreFault> {
         let Self { shared, noted, view } = self;
         if let Some(bytes) = shared.hot.get(hash).filter(|_| !shared.damages.is_noted(hash)) {
+            shared.space.on_read(hash);
             return Ok(Some(PayloadReader::Inline(bytes)));
         }
         let reader = payloads::open(&shared, Some(view).filter(|_| !noted.contains_key(&hash)), hash)?;
-        Ok(reader.map(|reader| shared.hot.keep(hash, reader)))
+        Ok(reader.inspect(|_| shared.space.on_read(hash)).map(|reader| shared.hot.keep(hash, reader)))
     }
 }
 
@@ -537,14 +569,41 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
-        let (first, last) = (tables::owner_bytes(hash, &tables::key_bytes(first_key(from))), tables::owners_of(hash).1);
-        reading(|| {
-            let view = self.shared.view()?;
-            view.range(tables::OWNERS, &first..=&last)?
-                .take(limit)
-                .map(|row| Ok(tables::key_of(&tables::owner_key(row?.0.value()))))
-                .collect()
-        })
+        let from = tables::key_bytes(first_key(from));
+        reading(|| self.shared.view()?.naming(hash, from)?.take(limit).map(|key| Ok(tables::key_of(&key?))).collect())
+    }
+
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+        if self.shared.damages.is_noted(hash) { Ok(None) } else { reading(|| self.shared.view()?.copy(hash)) }
+    }
+
+    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+        reading(|| self.shared.view()?.names(hash))
+    }
+
+    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        reading(|| self.shared.view()?.claimed(after, limit))
+    }
+
+    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        reading(|| self.shared.view()?.range(tables::DAMAGED, ..)?.take(limit).map(|row| Ok(ContentHash(*row?.0.value()))).collect())
+    }
+
+    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+        Ok(self.shared.arrivals.has_begun(hash) || reading(|| self.shared.view()?.awaits(hash))?)
+    }
+
+    fn published(&self, guest: OwnerId) -> u64 {
+        lock(&self.shared.usage).published.get(&guest).copied().unwrap_or(0)
+    }
+
+    fn space(&self) -> Space {
+        self.shared.space()
+    }
+
+    fn layout(&self) -> Result<Layout, StoreFault> {
+        let older = || Layout { settings: Some(NetworkSettings::default()), ..Layout::default() };
+        Ok(reading(|| self.shared.view()?.meta(tables::LAYOUT))?.unwrap_or_else(older))
     }
 
     fn payload_bytes(&self) -> Result<u64, StoreFault> {
@@ -592,7 +651,7 @@ impl Shared {
             .filter_map(|change| if let HistoryChange::Keep(message) = change { message.proposed_payload() } else { None });
         let rows = payloads.map(|payload| payload.hash).chain(proposed).filter_map(|hash| {
             let bytes = self.pins.take_waiting(hash)?;
-            Some(PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), _pin: Pin::new(self, hash) })
+            Some(PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), is_cache: false, _pin: Pin::new(self, hash) })
         });
         rows.collect()
     }

@@ -82,6 +82,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         recent,
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),
+        space: Default::default(),
         commits: 0.into(),
         lives: 0.into(),
         identity: Mutex::new(identity.clone()),

@@ -38,11 +38,15 @@ impl Shared {
         };
         // If no file can be created, no byte counts as free. Some file systems do not count files.
         let is_out_of_files = disk.f_files > 0 && disk.f_favail == 0;
-        Ok(Disk { free: if is_out_of_files { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) }, reserve })
+        Ok(Disk {
+            size: disk.f_blocks.saturating_mul(disk.f_frsize),
+            free: if is_out_of_files { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) },
+            reserve,
+        })
     }
 
     pub(super) fn room_for(&self, bytes: u64) -> io::Result<bool> {
-        let Disk { free, reserve } = self.disk()?;
+        let Disk { free, reserve, .. } = self.disk()?;
         Ok(free >= bytes.saturating_add(reserve))
     }
 
@@ -53,7 +57,12 @@ impl Shared {
 
     /// Whether a message and that many records would leave the reserve free.
     pub(super) fn has_room(&self, records: usize) -> bool {
-        self.spare() >= LEAST.saturating_add((records as u64).saturating_mul(RECORD))
+        let has_room = self.spare() >= LEAST.saturating_add((records as u64).saturating_mul(RECORD));
+        // Other programs may have filled the disk. The next commit removes cache.
+        if !has_room && self.excess() > 0 {
+            self.queue.wake();
+        }
+        has_room
     }
 
     /// Whether the disk is nearly down to its reserve.

@@ -120,6 +120,8 @@ tables! {
     24 DECISIONS: &[u8] => &[u8], "decisions_v1";
     /// The payloads of conditional writes in [`KEPT`]: the hash, and the key of the message there.
     25 PROPOSED: &[u8; 73] => (), "proposed_v1";
+    /// The payloads here that are cache, with their size. All others are kept.
+    26 CACHE: &[u8; 32] => u64, "cache_v1";
 }
 
 fn put_into<K: Key, V: Value>(
@@ -149,6 +151,8 @@ pub(super) const OLDER_PAPERS: &str = "papers";
 pub(super) const CONTACTS: &str = "contacts";
 /// In [`META`]: the ledger of grants, JSON.
 pub(super) const LEDGER: &str = "ledger";
+/// In [`META`]: the layout, JSON. A folder from before placement has none.
+pub(super) const LAYOUT: &str = "layout";
 /// In [`META`]: the counters of [`super::Usage`], JSON.
 pub(super) const USAGE: &str = "usage";
 

@@ -19,7 +19,7 @@ use super::folder::TempFile;
 use super::payloads::pins::Pin;
 use super::payloads::tree::{TREELESS_MAX, TreeHasher};
 use super::writer::queue::{PayloadRow, Request};
-use super::{INLINE_MAX, Life, Shared, Store};
+use super::{Booking, INLINE_MAX, Life, Shared, Store};
 
 /// Bytes collected before they are written at once. A payload that needs a tree has several blocks.
 const BLOCK: usize = TREELESS_MAX;
@@ -45,6 +45,7 @@ pub struct Upload {
     size: u64,
     /// The last bytes that arrived, at most a block.
     collected: Vec<u8>,
+    booking: Booking,
     /// Writes the blocks before them. `None`: there are none, or they cannot be written.
     spilling: Option<JoinHandle<io::Result<Spill>>>,
 }
@@ -52,13 +53,14 @@ pub struct Upload {
 impl Store {
     /// Begins an upload from a client.
     pub fn upload(&self) -> Upload {
-        Upload { shared: Arc::clone(&self.shared), size: 0, collected: Vec::new(), spilling: None }
+        Upload { shared: Arc::clone(&self.shared), size: 0, collected: Vec::new(), booking: Booking::new(&self.shared), spilling: None }
     }
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
     pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreFault> {
         if let Some(bytes) = self.shared.pins.peek_waiting(hash) {
-            let row = PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), _pin: Pin::new(&self.shared, hash) };
+            let row =
+                PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), is_cache: false, _pin: Pin::new(&self.shared, hash) };
             self.shared.queue.send(Request::Payload(row, None)).await?;
         }
         Ok(())
@@ -69,6 +71,7 @@ impl Upload {
     /// Takes the next bytes. Fails with [`io::ErrorKind::StorageFull`] if they would touch the reserve. After an error
     /// the upload can only be dropped.
     pub async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
+        self.booking.extend(bytes.len() as u64).await?;
         self.size += bytes.len() as u64;
         let mut rest = &bytes[..];
         while !rest.is_empty() {
@@ -99,21 +102,21 @@ impl Upload {
         if self.size > BLOCK as u64 {
             self.spill().await?;
         }
-        let Self { shared, collected: mut bytes, size, spilling } = self;
+        let Self { shared, collected: mut bytes, size, spilling, booking } = self;
         if let Some(spilling) = spilling {
             let spill = spilling.await.map_err(io::Error::other)??;
-            return spawn_blocking(move || spill.finish(&shared, size)).await.map_err(io::Error::other)?;
+            return spawn_blocking(move || spill.finish(&shared, size, booking)).await.map_err(io::Error::other)?;
         }
         if size > INLINE_MAX as u64 {
-            return spawn_blocking(move || finish_block(&shared, &bytes)).await.map_err(io::Error::other)?;
+            return spawn_blocking(move || finish_block(&shared, &bytes, booking)).await.map_err(io::Error::other)?;
         }
         let hash = ContentHash::of(&bytes);
         let sha256 = Sha256Digest(Sha256::digest(&bytes).into());
-        let (pin, life) = (Pin::new(&shared, hash), shared.life());
+        let (pin, life) = (Pin::new(&shared, hash).with(booking), shared.life());
         // The bytes stay in memory until thousands of rows go into the tables at once.
         bytes.shrink_to_fit();
         if let Err(bytes) = shared.pins.await_record(hash, bytes.into()) {
-            let row = PayloadRow { hash, size, inline: Some(bytes), _pin: Pin::new(&shared, hash) };
+            let row = PayloadRow { hash, size, inline: Some(bytes), is_cache: false, _pin: Pin::new(&shared, hash) };
             shared.queue.send(Request::Payload(row, None)).await.map_err(io::Error::other)?;
         }
         Ok(Stored { hash, sha256, size, life, pin })
@@ -121,12 +124,12 @@ impl Upload {
 }
 
 /// Stores a payload of one block. Its file has no tree.
-fn finish_block(shared: &Arc<Shared>, block: &[u8]) -> io::Result<Stored> {
+fn finish_block(shared: &Arc<Shared>, block: &[u8], booking: Booking) -> io::Result<Stored> {
     shared.require_room(block.len() as u64)?;
     let data = shared.folder.temporary()?;
     shared.folder.write(&data, 0, block)?;
     let sha256 = Sha256Digest(Sha256::digest(block).into());
-    place(shared, ContentHash::of(block), sha256, block.len() as u64, &data, None)
+    place(shared, ContentHash::of(block), sha256, block.len() as u64, &data, None, booking)
 }
 
 /// Makes the file of a payload durable, with its tree if it has one, and queues its row.
@@ -137,9 +140,10 @@ fn place(
     size: u64,
     data: &TempFile,
     outboard: Option<&TempFile>,
+    booking: Booking,
 ) -> io::Result<Stored> {
     let (pin, life) = (Pin::new(shared, hash), shared.life());
-    let row = PayloadRow { hash, size, inline: None, _pin: Pin::new(shared, hash) };
+    let row = PayloadRow { hash, size, inline: None, is_cache: false, _pin: Pin::new(shared, hash).with(booking) };
     shared.pins.wait_until_spared(hash);
     shared.folder.place(hash, data, outboard)?;
     Handle::current().block_on(shared.queue.send(Request::Payload(row, None))).map_err(io::Error::other)?;
@@ -172,13 +176,13 @@ impl Spill {
     }
 
     /// Makes the payload durable after its last block.
-    fn finish(self, shared: &Arc<Shared>, size: u64) -> io::Result<Stored> {
+    fn finish(self, shared: &Arc<Shared>, size: u64, booking: Booking) -> io::Result<Stored> {
         if self.length != size {
             return Err(io::Error::other("an earlier write of this upload failed"));
         }
         let (hash, mut writer) = self.tree.finish()?;
         writer.flush()?;
-        place(shared, hash, Sha256Digest(self.sha256.finalize().into()), size, &self.data, Some(&self.outboard))
+        place(shared, hash, Sha256Digest(self.sha256.finalize().into()), size, &self.data, Some(&self.outboard), booking)
     }
 }
 

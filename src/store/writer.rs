@@ -77,11 +77,16 @@ impl Writer {
     fn write(&mut self, batch: Vec<Request>) {
         let (released, noted) = (self.shared.pins.take_released(), self.shared.damages.noted());
         let weight = batch.iter().map(Request::weight).sum();
+        let cached = super::lock(&self.shared.usage).cached;
         let outcome = self.committer.write(batch, released, &noted);
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: a fault would spare
         // the condemned payloads, and they could be stored again before they are unlinked.
         self.shared.queue.tell(weight);
         outcome.iter().for_each(|outcome| unlink(&self.shared, outcome));
+        // Copies that were let go may lie beyond the space.
+        if outcome.is_some_and(|outcome| outcome.usage.cached != cached) && self.shared.excess() > 0 {
+            self.shared.queue.wake();
+        }
     }
 }
 
@@ -176,7 +181,7 @@ mod tests {
         }
         let hash = ContentHash([1; 32]);
         let (inline, pin) = (Some(vec![0; 2 << 20].into()), super::super::Pin::new(&store.shared, hash));
-        let row = queue::PayloadRow { hash, size: 2 << 20, inline, _pin: pin };
+        let row = queue::PayloadRow { hash, size: 2 << 20, inline, is_cache: false, _pin: pin };
         assert!(store.shared.queue.send(Request::Payload(row, None)).now_or_never().is_none(), "the queue is full");
         assert!(!gossip_cdn_protocol::Store::is_behind(&store));
     }

@@ -95,7 +95,7 @@ export function blobView(place, id) {
 
 function places(id, answer, members) {
   const holding = new Set(answer.holders.map((holder) => holder.id));
-  const known = members.filter((member) => member.state === 'alive' || holding.has(member.id));
+  const known = members.filter((member) => (member.state === 'alive' && answer.wanted === answer.members) || holding.has(member.id));
   return known.map((member) => h('li', { className: holding.has(member.id) ? 'has' : 'lacks' },
     mark(member.state),
     h('a', { href: `${member.address}/blobs/${id}`, rel: 'noreferrer' }, host(member.address)),

@@ -37,7 +37,7 @@ export function blobsView(place) {
   async function page(after) {
     const text = search.value.trim();
     if (isId(text.toLowerCase())) return one(text.toLowerCase());
-    const query = new URLSearchParams({ limit: String(PAGE) });
+    const query = new URLSearchParams({ limit: String(PAGE), copies: 'true' });
     if (text) query.set('name', text);
     query.set('order', text ? 'name' : wanted);
     if (after) query.set('after', after);
@@ -115,11 +115,12 @@ function table(blobs, box) {
   const row = (blob) => h('tr', { 'data-id': blob.id },
     h('th', { scope: 'row' }, box(blob), h('a', { href: `#/blob/${blob.id}`, className: 'name' }, called(blob)), blob.conflict ? h('span', { className: 'chip warn' }, texts.conflict) : null),
     h('td', { className: 'number' }, size(blob.size)),
+    h('td', { className: 'type' }, blob.copies?.toString()),
     h('td', { className: 'type' }, blob.media_type),
     h('td', { className: 'number' }, when(blob.created)),
     h('td', { className: 'act' }, h('a', { href: `/blobs/${blob.id}?download`, 'aria-label': `${texts.download} ${called(blob)}`, download: '' }, texts.download)));
   return h('table', { className: 'blobs' }, h('caption', { className: 'unseen' }, texts.list),
     h('thead', null, h('tr', null, h('th', { scope: 'col' }, texts.name), h('th', { scope: 'col', className: 'number' }, texts.bytes),
-      h('th', { scope: 'col', className: 'type' }, texts.type), h('th', { scope: 'col', className: 'number' }, texts.when), h('td', null))),
+      h('th', { scope: 'col', className: 'type' }, texts.copies), h('th', { scope: 'col', className: 'type' }, texts.type), h('th', { scope: 'col', className: 'number' }, texts.when), h('td', null))),
     h('tbody', null, blobs.map(row)));
 }

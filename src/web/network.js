@@ -7,6 +7,7 @@ import { calmly, follow, inTurn } from './live.js';
 import { NetworkMap } from './map.js';
 import { announceChanges, compare, figures, inOrder, showMembers, withExchanges } from './members.js';
 import { notice, problem, why } from './notices.js';
+import { showPlacement } from './placement.js';
 import { general, network as texts } from './texts.js';
 
 export function networkView(place) {
@@ -14,12 +15,13 @@ export function networkView(place) {
   const numbers = h('div');
   const table = h('div', { className: 'scroll', tabIndex: 0, role: 'group', 'aria-label': texts.table }, general.loading);
   const alone = h('div', { hidden: true }, notice(texts.alone, texts.aloneHint));
+  const copies = h('section', { className: 'card' }, general.loading);
   let members = [];
   let surveying = false;
   let states = new Map();
   let said = new Map();
   place.append(h('h1', { tabIndex: -1 }, texts.title), h('p', { className: 'lead' }, texts.lead), numbers,
-    h('section', { className: 'card' }, map.element), h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), introduction(() => refresh()));
+    h('section', { className: 'card' }, map.element), h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), copies, introduction(() => refresh()));
 
   async function forget(member) {
     const name = host(member.address);
@@ -42,8 +44,9 @@ export function networkView(place) {
     try {
       const asked = surveying ? survey().catch(() => said) : said;
       surveying = false;
-      const [known, status, told] = await Promise.all([read('/members'), read('/status'), asked]);
+      const [known, status, told, placement] = await Promise.all([read('/members'), read('/status'), asked, read('/-/placement')]);
       said = told;
+      showPlacement(copies, placement);
       members = known.members.filter(({ state }) => state !== 'forgotten' && state !== 'expelled');
       states = announceChanges(states, members);
       map.draw(members);

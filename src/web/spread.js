@@ -18,7 +18,7 @@ export function holders(id, heard) {
       const answer = await read(`/blobs/${id}/holders`);
       if (stopped) return;
       heard(answer);
-      if (answer.holders.length >= answer.members) return;
+      if (answer.holders.length >= answer.wanted) return;
     } catch (error) {
       if (stopped || error.status === 404 || error.status === 410) return;
       heard(null);
@@ -36,7 +36,7 @@ export function spreadMeter() {
   const element = h('span', { className: 'spread' }, dots, words);
   const heard = (answer) => {
     if (!answer) { show(words, texts.unknown); return; }
-    const [here, all] = [answer.holders.length, Math.max(answer.members, answer.holders.length)];
+    const [here, all] = [answer.holders.length, Math.max(answer.wanted, answer.holders.length)];
     show(words, texts.on(here, all));
     element.classList.toggle('all', here >= all);
     const drawn = Math.min(all, 24);

@@ -62,7 +62,7 @@ export const blobs = {
   onlyHere: 'This link works only on this machine. A node that is started with gossip-cdn node --listen 0.0.0.0:7701 serves other machines too.',
   qrOf: (name) => `The link of ${name} as a QR code`,
   list: 'All blobs',
-  name: 'Name', bytes: 'Size', type: 'Type', when: 'Written',
+  name: 'Name', bytes: 'Size', copies: 'Copies', type: 'Type', when: 'Written',
   search: 'Search', searchHint: 'A word of a name, or a whole id',
   sort: 'Sort by', newest: 'newest first', byName: 'name', byId: 'id',
   shown: (number, more) => `${plural(number, 'blob', 'blobs')} shown${more ? ', there are more' : ''}`,
@@ -83,6 +83,13 @@ export const buckets = {
   public: 'public', private: 'private', open: 'needs no token here',
   publish: 'Make the bucket public', hide: 'Make the bucket private',
   publishTitle: (name) => `Make ${name} public?`, publishText: 'Everybody can then read and list all files in this bucket, without a token.', publishYes: 'Make it public',
+};
+
+export const placement = {
+  title: 'Copies', copies: 'Copies of each blob', kept: 'Kept here', cached: 'Cache here', short: 'With too few copies', open: 'To move or count',
+  gives: (node, space, zone) => `${node} gives ${space}${zone ? ` in the zone ${zone}` : ''}`,
+  drained: (node) => `${node} is being drained`,
+  uses: (guest, uses, gives) => `The guest ${guest} gives ${gives} and uses ${uses}`,
 };
 
 export const spread = {

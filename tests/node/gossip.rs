@@ -110,6 +110,7 @@ fn copies_are_waited_for_and_told() {
     let holders = network.nodes[2].get(&format!("/blobs/{id}/holders")).json();
     assert_eq!(holders["holders"].as_array().unwrap().len(), 3, "{holders}");
 
+    network.nodes[0].post_with("/-/placement?copies=all", &[], b"");
     let answer = network.nodes[0].put_with("/four.bin?copies=4&timeout=1", &json, b"four");
     assert_eq!(answer.status, 202, "{}", answer.text());
     assert_eq!(answer.json()["copies"], 3);

@@ -151,7 +151,7 @@ fn holders_are_told_at_any_node() {
     for node in &network.nodes {
         eventually("the record is here", || node.get(&format!("{path}/holders")).status == 200);
         let told = node.get(&format!("{path}/holders")).json();
-        assert_eq!(keys(&told), ["asked", "holders", "id", "members", "version"]);
+        assert_eq!(keys(&told), ["asked", "holders", "id", "members", "version", "wanted"]);
         let mut holders: Vec<(String, String)> = Vec::new();
         for holder in told["holders"].as_array().unwrap() {
             assert_eq!(keys(holder), ["address", "id"]);

@@ -39,6 +39,7 @@ mod network;
 mod openapi;
 mod owners;
 mod page;
+mod placement;
 mod public_invitation;
 mod ranges;
 mod readers;

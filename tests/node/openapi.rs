@@ -6,7 +6,7 @@ use crate::expected::GUID;
 use gossip_cdn_cluster::{Answer, Node, send};
 
 /// The public routes of http.md that are implemented.
-const ROUTES: [(&str, &str); 54] = [
+const ROUTES: [(&str, &str); 56] = [
     ("delete", "/-/buckets/{bucket}"),
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
@@ -33,6 +33,7 @@ const ROUTES: [(&str, &str); 54] = [
     ("get", "/metrics"),
     ("get", "/network"),
     ("get", "/openapi.json"),
+    ("get", "/-/placement"),
     ("get", "/readyz"),
     ("get", "/status"),
     ("get", "/tokens"),
@@ -51,6 +52,7 @@ const ROUTES: [(&str, &str); 54] = [
     ("post", "/members/{id}/expel"),
     ("post", "/messages"),
     ("post", "/owners/{name}/expel"),
+    ("post", "/-/placement"),
     ("post", "/scrub"),
     ("post", "/shares"),
     ("post", "/tokens"),

@@ -25,7 +25,12 @@ const FAREWELLS: usize = 8;
 impl<S: Store> Node<S> {
     pub(super) fn on_command(&mut self, now: Now, call: ClientCall, command: Command, out: &mut Outbox) -> Result<(), StoreFault> {
         match command {
-            Command::Write(write) => {
+            Command::Write(mut write) => {
+                if let Some(fault) = self.lack_of_place(&write).map(WriteFault::NoPlace) {
+                    out.push(Output::Reply(call, Reply::Write(Err(fault))));
+                    return Ok(());
+                }
+                write.copies = write.copies.min(self.placing.copies.unwrap_or(usize::MAX));
                 let key = write.blob.map(|blob| self.records.key(blob));
                 if let Err(fault) = self.on_write(now, call, write, out)? {
                     self.refuse_write(call, key, fault, out);
@@ -34,6 +39,9 @@ impl<S: Store> Node<S> {
             Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
+            Command::Count(_) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
+            Command::Count(payloads) => self.begin_census(Some(call), payloads, out),
+            Command::Layout(change) => self.on_layout_change(now, call, change, out),
             Command::Introduce(address) => self.on_introduce(call, address, out),
             Command::Ledger(change) => self.on_ledger_change(now, call, change, out),
             Command::Say(say) => self.on_say(now, call, say, out),
@@ -162,12 +170,21 @@ impl<S: Store> Node<S> {
         let may_ask = !here && !self.leaving && self.membership.live_count() > 0;
         if may_ask
             && let Some(origin) = self.names(&missing)?
-            && self.transfers.want(missing, &[origin], Some(call), now.instant)
+            && self.want_for_reader(now, call, missing, origin)
         {
             return Ok(());
         }
         out.push(Output::Reply(call, Reply::Want(if here { Ok(()) } else { Err(NoHolder) })));
         Ok(())
+    }
+
+    /// Returns false if too many readers wait.
+    fn want_for_reader(&mut self, now: Now, call: ClientCall, missing: Missing, origin: NodeId) -> bool {
+        let Some(holders) = self.likely_holders(missing.hash, missing.size) else {
+            return self.transfers.want(missing, &[origin], Some(call), now.instant);
+        };
+        let candidates: Vec<NodeId> = holders.into_iter().chain([origin]).rev().collect();
+        self.transfers.want_as_cache(missing, &candidates, call, now.instant)
     }
 
     fn on_holders(&mut self, call: ClientCall, blob: BlobId, out: &mut Outbox) -> Result<(), StoreFault> {

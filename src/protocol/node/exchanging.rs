@@ -38,10 +38,10 @@ impl<S: Store> Node<S> {
         let ours = self.digest(now);
         let members = Some(ours.members).filter(|members| *members != theirs.members);
         let history = self.history.head().filter(|_| ours.history != theirs.history);
-        let grants = self.ledger_fingerprint(peer);
+        let (grants, layout) = (self.ledger_fingerprint(peer), self.placing.fingerprint);
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
             self.served.close(self.membership.account(peer));
-            return Compared { members, history, grants, ..Compared::default() };
+            return Compared { members, history, grants, layout, ..Compared::default() };
         }
         let (sketch, met) = (self.records.summary().sketch(), self.membership.has_met(peer));
         let number = self.rng.random();
@@ -49,7 +49,7 @@ impl<S: Store> Node<S> {
         let wanted = !theirs.occupied && !self.snapshot.is_under_way();
         let opened = wanted && self.served.open((self.membership.account(peer), met), number, sketch, now.instant);
         let cells = if opened { sketch.cells().iter().take(FIRST_CELLS).copied().collect() } else { vec![] };
-        Compared { members, history, grants, root: Some(ours.root), sketch: opened.then_some(number), cells }
+        Compared { members, history, grants, layout, root: Some(ours.root), sketch: opened.then_some(number), cells }
     }
 
     /// The answer to an exchange that this node opened.
@@ -59,6 +59,9 @@ impl<S: Store> Node<S> {
         let Some(target) = self.membership.target(peer) else { return };
         let equal = theirs.members.is_none_or(|members| members == self.membership.fingerprint());
         self.compare_members(now, &target, equal, out);
+        if theirs.layout != self.placing.fingerprint {
+            self.send_layout(peer, out);
+        }
         if theirs.grants != self.ledger_fingerprint(peer) {
             self.send_ledger(peer, out);
         }

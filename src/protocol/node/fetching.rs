@@ -45,6 +45,10 @@ impl<S: Store> Node<S> {
                 Ok(()) => {
                     brought = true;
                     self.on_payload_here(hash, out);
+                    // The settings may have changed while a payload came as cache.
+                    if self.placing.copies.is_some() || self.placing.fingerprint.is_some() && self.keeps(hash) == Ok(false) {
+                        self.placing.agenda.note(hash, now.instant);
+                    }
                 }
                 Err(fault) => {
                     self.counters.fetches_failed += 1;

@@ -108,6 +108,7 @@ mod tests {
             bootstraps: vec![],
             heartbeats: true,
             standalone: false,
+            placement: Default::default(),
             found: false,
             voters: 7,
             papers: None,

@@ -34,6 +34,7 @@ impl<S: Store> Node<S> {
         for receipt in rumors.receipts {
             let key = self.records.key(receipt.id);
             self.owed.owe(key, receipt, from);
+            self.keep_for_receipt(now, from, key, receipt.version, out)?;
             self.unsettled.insert(key);
         }
         Ok(())
@@ -126,6 +127,10 @@ impl<S: Store> Node<S> {
         for (key, _, record) in changes {
             for version in record.versions() {
                 let Content::Payload(payload) = &version.content else { continue };
+                // A newcomer takes its share by reviews, which know the holders and keep the repair rate.
+                if via == Via::Snapshot && self.placing.copies.is_some() || !self.is_keeper(payload.hash, payload.size) {
+                    continue;
+                }
                 // A snapshot names more payloads than can be wanted at a time; the refill takes the others from the
                 // disk.
                 if via == Via::Snapshot && self.transfers.count() >= MAX_WANTS || self.records.holds(payload.hash)? {

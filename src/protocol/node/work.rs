@@ -43,10 +43,14 @@ impl<S: Store> Node<S> {
         self.propose_writes(now, out)?;
         self.keep_history(now, out);
         self.show_records(now, out)?;
+        self.survey(now, out)?;
+        self.end_leaving(now, out);
+        self.begin_review(now, out)?;
+        self.end_censuses(now, out)?;
         self.refill(now)?;
         self.start_transfers(now, out)?;
         self.settle_receipts(out)?;
-        self.seek_copies(now, out);
+        self.seek_copies(now, out)?;
         self.push_news(now);
         self.send_rumors(out)
     }
@@ -142,7 +146,8 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         self.next_refill = now.instant + REFILL_INTERVAL;
-        if !self.transfers.is_short(now.instant) {
+        // If the node does not keep everything, reviews find what it lacks.
+        if self.placing.copies.is_some() || !self.transfers.is_short(now.instant) {
             return Ok(());
         }
         let page = self.records.store().missing(self.refill_after, REFILL_PAGE)?;
@@ -163,6 +168,11 @@ impl<S: Store> Node<S> {
             let hash = missing.hash;
             match self.transfers.choose(hash, &self.membership, &mut self.rng) {
                 Choice::AllBusy => self.transfers.block(hash),
+                // A review wants the payload again if this node still has to keep it.
+                Choice::Nobody if self.placing.copies.is_some() && !self.transfers.is_coming(hash) => {
+                    self.placing.agenda.include(hash, now.instant);
+                    tell_no_holder(self.transfers.drop_want(hash), out);
+                }
                 Choice::Nobody => {
                     let in_vain = !self.transfers.is_coming(hash);
                     let waiters = self.transfers.pause(hash, now.instant);
@@ -247,7 +257,7 @@ impl<S: Store> Node<S> {
             for (receipt, to) in owed {
                 // A version that was covered meanwhile gets no receipt, because this node does not hold it any more.
                 let Some(version) = record.version(receipt.version) else { continue };
-                let here = version.content.payload().map_or(Ok(true), |payload| self.records.holds(payload.hash))?;
+                let here = version.content.payload().map_or(Ok(true), |payload| self.keeps(payload.hash))?;
                 let here = here || is_planted(Bug::ReceiptWithoutPayload);
                 if here && !self.records.is_pending(key) {
                     due.entry(to).or_default().push(receipt);
@@ -265,14 +275,18 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    fn seek_copies(&mut self, now: Now, out: &mut Outbox) {
+    fn seek_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
         self.settle_copies(now.instant, out);
         for ask in self.copies.due(now.instant) {
-            let peers = self.membership.pick_some(ask.count, &ask.asked, &mut self.rng);
+            let peers = match self.receivers(ask.key, ask.receipt.version)? {
+                Some(keepers) => keepers.into_iter().filter(|keeper| !ask.asked.contains(keeper)).collect(),
+                None => self.membership.pick_some(ask.count, &ask.asked, &mut self.rng),
+            };
             for peer in &peers {
                 self.spread.push(*peer, ask.key, Some(ask.receipt));
             }
             self.copies.on_asked(ask.call, &peers);
         }
+        Ok(())
     }
 }

@@ -57,6 +57,7 @@ impl Played {
             bootstraps: vec![],
             heartbeats: false,
             standalone: false,
+            placement: Default::default(),
             found: false,
             voters: 7,
             papers: None,
@@ -88,6 +89,7 @@ impl Played {
                 | Output::Answer(..)
                 | Output::Reply(..)
                 | Output::Fetch(_)
+                | Output::Inspect(..)
                 | Output::Heartbeat(_)
                 | Output::Event(_)
                 | Output::Stop(_)
@@ -113,6 +115,9 @@ impl Played {
             | Request::Records(_)
             | Request::Rumors(_)
             | Request::Receipts(_)
+            | Request::Keeps(_)
+            | Request::Leaving(_)
+            | Request::Layout(_)
             | Request::Holds(_)
             | Request::Show(_)
             | Request::Grants(_)

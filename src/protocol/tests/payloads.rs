@@ -88,6 +88,7 @@ fn asked_for(each: Option<u64>) -> usize {
         bootstraps: vec![],
         heartbeats: false,
         standalone: false,
+        placement: Default::default(),
         found: false,
         voters: 7,
         papers: None,

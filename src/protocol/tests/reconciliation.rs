@@ -60,6 +60,7 @@ impl Side {
             bootstraps: vec![],
             heartbeats: false,
             standalone: false,
+            placement: Default::default(),
             found: false,
             voters: 7,
             papers: None,

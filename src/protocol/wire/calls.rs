@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BULK_CALL, BadBody, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest,
-    MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, Receipts, RecordsAnswer, RecordsRequest, Rules, Rumors,
-    SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
+    Keeps, Leaving, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, Receipts, RecordsAnswer,
+    RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
 use crate::history::talk::{HistoryAnswer, HistoryCall};
 use crate::horizon::Horizon;
+use crate::placement::layout::Layout;
 
 macro_rules! calls {
     (
@@ -133,6 +134,12 @@ calls! {
         Receipts(Receipts) -> Taken, "receipts", BULK_CALL, "rumor";
         /// Does the receiver hold this payload durably?
         Holds(Holds) -> Holds, "holds", SMALL_CALL, "payload";
+        /// Which of these payloads does the receiver keep?
+        Keeps(Keeps) -> Keeps, "keeps", SMALL_CALL, "payload";
+        /// On which of the receiver's copies can the sender rely, if it lets go of its own?
+        Leaving(Leaving) -> Keeps, "leaving", BULK_CALL, "payload";
+        /// Two nodes merge their layouts.
+        Layout(Layout) -> Layout, "layout", BULK_CALL, "members";
         /// Does the receiver reach that node?
         Probe(Probe) -> Probe, "probe", SMALL_CALL, "probe";
         /// About the message history.
@@ -159,6 +166,10 @@ calls! {
         Taken(Taken);
         /// To [`Request::Holds`].
         Holds(HoldsAnswer);
+        /// To [`Request::Keeps`] and [`Request::Leaving`].
+        Keeps(Keeps);
+        /// To [`Request::Layout`].
+        Layout(Layout);
         /// To [`Request::Probe`].
         Probe(Probed);
         /// To [`Request::Snapshot`].

@@ -38,6 +38,9 @@ pub struct Compared {
     /// The fingerprint of the answering node's ledger, if that has entries and the caller has the same owner.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<u64>,
+    /// The fingerprint of the answering node's layout, unless that has the default settings.
+    #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<u32>,
     /// The answering node's root at the instant of the cells, if it differs.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub root: Option<Root>,

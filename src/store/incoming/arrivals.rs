@@ -122,6 +122,12 @@ impl Arrivals {
         lock(&self.known).left = left;
     }
 
+    /// Whether a transfer of that payload has begun, in this life or an earlier one.
+    pub(crate) fn has_begun(&self, hash: ContentHash) -> bool {
+        let known = lock(&self.known);
+        known.arriving.contains_key(&hash) || known.left.contains_key(&hash)
+    }
+
     /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an earlier life left.
     pub(crate) fn join(&self, shared: &Shared, hash: ContentHash, size: u64) -> Result<Arc<Arrival>, StoreFault> {
         let no_room = |error: std::io::Error| StoreFault(format!("no room for payload {hash}: {error}"));

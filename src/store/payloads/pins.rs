@@ -14,7 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
 
-use crate::{Shared, lock};
+use crate::{Booking, Shared, lock};
 
 /// Most payloads that wait for their records. Further ones are queued at once. As many as the writer's queue has
 /// places.
@@ -101,6 +101,10 @@ impl Pins {
         free
     }
 
+    pub(crate) fn is_pinned(&self, hash: ContentHash) -> bool {
+        lock(&self.state).counts.contains_key(&hash)
+    }
+
     /// Notes that a record claims the payload.
     pub(crate) fn claimed(&self, hash: ContentHash) {
         let mut state = lock(&self.state);
@@ -149,12 +153,19 @@ impl Pins {
 pub struct Pin {
     shared: Arc<Shared>,
     hash: ContentHash,
+    /// The space of an upload, until its row counts it.
+    _booking: Option<Booking>,
 }
 
 impl Pin {
     pub(crate) fn new(shared: &Arc<Shared>, hash: ContentHash) -> Self {
         *lock(&shared.pins.state).counts.entry(hash).or_default() += 1;
-        Self { shared: Arc::clone(shared), hash }
+        Self { shared: Arc::clone(shared), hash, _booking: None }
+    }
+
+    pub(crate) fn with(mut self, booking: Booking) -> Self {
+        self._booking = Some(booking);
+        self
     }
 }
 

@@ -104,6 +104,20 @@ impl Store {
         Ok(Inspection::Begun(Steps { reading, offset: 0 }))
     }
 
+    /// Reads every byte of a payload, and returns whether it is here and right. Blocks.
+    pub fn is_whole(&self, hash: ContentHash) -> bool {
+        match self.inspect(hash) {
+            Ok(Inspection::Right(_)) => true,
+            Ok(Inspection::Begun(mut steps)) => loop {
+                match steps.step() {
+                    Ok(1..) => {}
+                    ended => return ended.is_ok(),
+                }
+            },
+            Ok(Inspection::Gone | Inspection::Damaged) | Err(_) => false,
+        }
+    }
+
     /// How many rows of records are damaged. Blocks while it checks all of them.
     pub fn damaged_rows(&self) -> Result<usize, StoreFault> {
         reading(|| rows::check(|| self.shared.view(), &self.shared.hasher)).map(|checked| checked.damaged.len())

@@ -9,6 +9,7 @@
 
 use std::ops::RangeInclusive;
 
+use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record};
 use icu_normalizer::DecomposingNormalizerBorrowed;
 use icu_normalizer::properties::CanonicalCombiningClassMapBorrowed;
@@ -21,6 +22,8 @@ use crate::{Usage, objects};
 
 /// Precedes a further word in the index of names.
 pub(crate) const WORDS: char = char::MAX;
+/// Most guests whose bytes are counted. In an open network a client can write GUIDs that name any owner.
+const MAX_GUESTS: usize = 256;
 /// Most further words of one name in the index.
 const MAX_WORDS: usize = 64;
 /// Most characters that the index keeps from a further word on. A longer search finds names only by their beginning.
@@ -72,6 +75,14 @@ pub(crate) fn update(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new
         let Some((record, winner)) = record.and_then(|record| Some((record, record.winner()?))) else { continue };
         let stamp = tables::stamp_bytes(winner.stamp, blob);
         let tally = |count: &mut u64| *count = if is_there { *count + 1 } else { count.saturating_sub(1) };
+        if let Some(guest) = blob.owner().filter(|owner| *owner != OwnerId::FOUNDER) {
+            let bytes = record.versions().iter().filter_map(|version| version.content.payload()).map(|payload| payload.size).sum();
+            let before = usage.published.remove(&guest).unwrap_or(0);
+            let after = if is_there { before.saturating_add(bytes) } else { before.saturating_sub(bytes) };
+            if after > 0 && usage.published.len() < MAX_GUESTS {
+                usage.published.insert(guest, after);
+            }
+        }
         if record.versions().len() > 1 {
             set(rows, tables::CONFLICTS, &stamp, is_there);
             tally(&mut usage.conflicts);

@@ -124,7 +124,13 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
 pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
     let begin = || Ok(database.begin_read()?);
     let known: Usage = Recent::default().view(begin)?.meta(tables::USAGE)?.unwrap_or_default();
-    let mut usage = Usage { payloads: known.payloads, payload_bytes: known.payload_bytes, ..Usage::default() };
+    let mut usage = Usage {
+        payloads: known.payloads,
+        payload_bytes: known.payload_bytes,
+        cached: known.cached,
+        cached_bytes: known.cached_bytes,
+        ..Usage::default()
+    };
     let (pins, mut from) = (Pins::default(), Some([0; 24]));
     while let Some(start) = from {
         let recent = Recent::default();

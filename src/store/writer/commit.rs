@@ -10,10 +10,14 @@
 //!    missing. Claims that only retained it are removed.
 //! 6. The counters match the tables after every commit.
 
+mod keeping;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::item::RecordKey;
+use gossip_cdn_protocol::placement::layout::Layout;
 use gossip_cdn_protocol::{ContentHash, Persist, Record, Version};
 use redb::Error;
 
@@ -75,6 +79,10 @@ impl<'pins> Batch<'pins> {
 
     /// Sets the identity of this node.
     pub(crate) fn identify(&mut self, identity: Identity) -> Result<(), Error> {
+        // A new folder has yet to hear the settings of its network.
+        if !self.rows.has(tables::META, tables::SECRET)? {
+            self.note(tables::LAYOUT, &tables::to_json(&[], &Layout::default())?);
+        }
         self.rows.insert(tables::META, tables::SECRET, &identity.secret[..]);
         self.rows.insert(tables::META, tables::INCARNATION, tables::to_json(&[], &identity.incarnation)?.as_slice());
         if let Some(papers) = &identity.papers {
@@ -94,6 +102,10 @@ impl<'pins> Batch<'pins> {
         for change in &persist.records {
             self.record(change.key, &change.record, change.state.0)?;
         }
+        persist.keeping.iter().try_for_each(|(hash, change)| self.change_keeping(*hash, *change))?;
+        if let Some(layout) = &persist.layout {
+            self.note(tables::LAYOUT, &tables::to_json(&[], layout)?);
+        }
         for member in &persist.members {
             self.rows.insert(tables::MEMBERS, member.id.0.as_bytes(), tables::to_json(&[], member)?.as_slice());
         }
@@ -107,6 +119,11 @@ impl<'pins> Batch<'pins> {
             self.note(tables::CONTACTS, &tables::to_json(&[], contacts)?);
         }
         for change in &persist.history {
+            if let HistoryChange::Keep(message) = change
+                && let Some(hash) = message.proposed_payload()
+            {
+                self.unmark_cache(hash)?;
+            }
             let history = match &mut self.history {
                 Some(history) => history,
                 None => self.history.insert(Changing::current(&self.rows)?),
@@ -124,6 +141,10 @@ impl<'pins> Batch<'pins> {
         let bytes = tables::key_bytes(key);
         let old = self.rows.get(tables::RECORDS, &bytes)?.map(|row| encoding::record_of(row.value())).transpose()?;
         self.rows.insert_bytes(tables::RECORDS, &bytes, encoding::row(state, new).into());
+        let is_new = |version: &&Version| old.as_ref().is_none_or(|old| !old.versions().contains(version));
+        for hash in new.versions().iter().filter(is_new).filter_map(hash_of) {
+            self.unmark_cache(hash)?;
+        }
         self.follow(&bytes, old.as_ref(), new)
     }
 
@@ -281,7 +302,7 @@ impl<'pins> Batch<'pins> {
             }
         }
         if is_here {
-            return Ok(());
+            return self.unmark_cache(hash).map(drop);
         }
         self.rows.insert(tables::PAYLOADS, &hash.0, size);
         self.outcome.usage.payloads += 1;
@@ -318,6 +339,7 @@ impl<'pins> Batch<'pins> {
     /// Removes the rows of a payload whose bytes are gone. If a live version names it, it is missing now, and this
     /// returns the size that the version states.
     fn lose(&mut self, hash: ContentHash, size: u64) -> Result<Option<u64>, Error> {
+        let was_cache = self.unmark_cache(hash)?;
         self.remove_payload(hash, size);
         let mut missed = None;
         for (key, live) in self.claimants(hash)? {
@@ -327,8 +349,10 @@ impl<'pins> Batch<'pins> {
             } else if missed.is_none() {
                 let size = self.named_size(&key, hash)?;
                 self.rows.insert(tables::MISSING, &hash.0, (size, &key));
-                self.rows.insert(tables::DAMAGED, &hash.0, ());
-                self.outcome.usage.damaged += 1;
+                if !was_cache {
+                    self.rows.insert(tables::DAMAGED, &hash.0, ());
+                    self.outcome.usage.damaged += 1;
+                }
                 missed = Some(size);
             }
         }
@@ -363,6 +387,7 @@ impl<'pins> Batch<'pins> {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
                 continue;
             }
+            self.unmark_cache(hash)?;
             self.remove_payload(hash, size);
             self.outcome.collected.push(hash);
             if size > INLINE_MAX as u64 {

@@ -56,6 +56,7 @@ impl Committer {
         let (outcome, rows) = changes.finish()?;
         self.log(&rows)?;
         self.shared.pins.spare(&outcome.collected);
+        self.shared.space.has_cache.store(outcome.usage.cached > 0, Ordering::Relaxed);
         (*lock(&self.shared.usage), *lock(&self.shared.identity)) = (outcome.usage, identity);
         Ok(())
     }
@@ -126,6 +127,7 @@ impl Committer {
         match unless_damaged(commit) {
             Ok(outcome) => {
                 lock(&self.shared.usage).clone_from(&outcome.usage);
+                self.shared.space.has_cache.store(outcome.usage.cached > 0, Ordering::Relaxed);
                 if let Some(identity) = &outcome.identity {
                     lock(&self.shared.identity).clone_from(identity);
                 }
@@ -154,16 +156,18 @@ impl Committer {
         let mut key = None;
         // Everything becomes durable at once, so payloads can come first. Then no record of this commit lacks them.
         for row in batch.iter().flat_map(Request::payloads) {
-            changes.payload(row.hash, row.size, row.inline.as_ref())?;
+            let add = if row.is_cache { Batch::cached_payload } else { Batch::payload };
+            add(&mut changes, row.hash, row.size, row.inline.as_ref())?;
         }
         for request in batch {
             match request {
                 Request::Persist(persist, ..) => changes.persist(persist)?,
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::Scrub(state, _) => changes.note(tables::SCRUB, state),
-                Request::Payload(..) | Request::Reopen(_) | Request::Wake => (),
+                Request::Payload(..) | Request::Reopen(_) | Request::MakeWay(_) | Request::Wake => (),
             }
         }
+        changes.evict(self.shared.excess(), &self.shared.space)?;
         // An incarnation that was raised before belongs to the old key.
         if let Some(secret) = key {
             let papers = lock(&self.shared.identity).papers.clone();

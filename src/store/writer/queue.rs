@@ -27,6 +27,8 @@ pub(crate) struct PayloadRow {
     pub(crate) hash: ContentHash,
     pub(crate) size: u64,
     pub(crate) inline: Option<Bytes>,
+    /// Only readers want it.
+    pub(crate) is_cache: bool,
     /// Keeps an earlier collection from unlinking the file before the row is committed.
     pub(crate) _pin: Pin,
 }
@@ -41,6 +43,8 @@ pub(crate) enum Request {
     Scrub(Vec<u8>, Reply),
     /// Opens the store again.
     Reopen(Reply),
+    /// Waits for a commit, which removes the cache that is in the way.
+    MakeWay(Reply),
     /// Makes the writer look at released pins, noted damage, and rows that are due for the tables.
     Wake,
 }
@@ -58,13 +62,15 @@ impl Request {
         match self {
             Self::Persist(_, rows, _) => rows,
             Self::Payload(row, _) => std::slice::from_ref(row),
-            Self::Key(..) | Self::Scrub(..) | Self::Reopen(_) | Self::Wake => &[],
+            Self::Key(..) | Self::Scrub(..) | Self::Reopen(_) | Self::MakeWay(_) | Self::Wake => &[],
         }
     }
 
     fn reply(self) -> Option<Reply> {
         match self {
-            Self::Persist(.., reply) | Self::Key(_, reply) | Self::Scrub(_, reply) | Self::Reopen(reply) => Some(reply),
+            Self::Persist(.., reply) | Self::Key(_, reply) | Self::Scrub(_, reply) | Self::Reopen(reply) | Self::MakeWay(reply) => {
+                Some(reply)
+            }
             Self::Payload(_, reply) => reply,
             Self::Wake => None,
         }

@@ -258,6 +258,11 @@ impl Node {
         self.get("/status").json()
     }
 
+    /// A member of `GET /-/placement`.
+    pub fn placement(&self, name: &str) -> serde_json::Value {
+        self.get("/-/placement").json()[name].take()
+    }
+
     /// The root of its record set.
     pub fn root(&self) -> String {
         self.status()["root"].as_str().unwrap().to_owned()
@@ -312,9 +317,9 @@ pub struct Network {
 }
 
 impl Network {
-    /// Starts it and waits until every node knows every other.
+    /// Starts it and waits until every node knows every other. Every node keeps every blob.
     pub fn of(count: usize) -> Self {
-        Self::begun(count, &[])
+        Self::begun(count, if count > 3 { &["--copies", "all"] } else { &[] })
     }
 
     /// The same, and the first node founds a message history.
@@ -332,6 +337,29 @@ impl Network {
             within(4 * PATIENCE, "every node has met every other", || node.status()["live_members"] == count);
         }
         Self { nodes, bootstrap, _folder: folder }
+    }
+
+    /// A network that keeps so many copies. Its nodes give these spaces, and all know that of each other.
+    pub fn placed(copies: usize, spaces: &[u64]) -> Self {
+        let (bootstrap, folder) = bootstrap();
+        let mut network = Self { nodes: Vec::new(), bootstrap, _folder: folder };
+        network.add(&["--found", "--copies", &copies.to_string(), "--space", &spaces[0].to_string()]);
+        spaces[1..].iter().for_each(|space| network.add(&["--space", &space.to_string()]));
+        let knows_all = |node: &Node| {
+            node.placement("nodes").as_array().unwrap().len() == spaces.len() && node.status()["live_members"] == spaces.len()
+        };
+        eventually("every node has every offer", || network.nodes.iter().all(knows_all));
+        network
+    }
+
+    /// Starts one more node, with these flags.
+    pub fn add(&mut self, flags: &[&str]) {
+        self.nodes.push(Node::start(&[&["--bootstrap", &self.bootstrap.url], flags].concat()));
+    }
+
+    /// The sum of a number in `/-/placement` over all nodes.
+    pub fn total(&self, name: &str) -> u64 {
+        self.nodes.iter().map(|node| node.placement(name).as_u64().unwrap()).sum()
     }
 
     /// Waits until all nodes have the same records.

@@ -32,12 +32,14 @@ mod namespaces;
 mod newcomer;
 mod pair;
 mod payload;
+mod placement;
 mod processes;
 mod report;
 mod restored;
 mod speakers;
 mod spread;
 mod start;
+mod stock;
 mod succession;
 mod tombstones;
 mod voices;
@@ -129,6 +131,14 @@ enum What {
         #[arg(long, default_value_t = 1024)]
         mebibytes: u64,
     },
+    /// One of five nodes dies for good under reads and writes, and its copies come back.
+    Repair(placement::Size),
+    /// A node with a tenth of the blobs' size serves all of them.
+    Small(placement::Size),
+    /// Six nodes of unequal spaces are filled until they refuse uploads. A seventh joins six that are half full.
+    Fill(placement::Size),
+    /// A node is drained while another restarts and a third stands still.
+    Drain(placement::Size),
     /// Heartbeats on a segment: how soon nodes meet, and suspect one that stands still. Needs root.
     Lan {
         /// How often to measure.
@@ -198,6 +208,10 @@ fn measure(what: What) -> Result<Report, Broken> {
         What::Cut { writes, seconds } => cut::measure(writes, seconds),
         What::Crowd { nodes, seconds } => crowd::measure(nodes, seconds),
         What::Payload { mebibytes } => payload::measure(mebibytes),
+        What::Repair(size) => placement::repair(size.bytes()),
+        What::Small(size) => placement::small(size.bytes()),
+        What::Fill(size) => placement::fill(size.bytes()),
+        What::Drain(size) => placement::drain(size.bytes()),
         What::Lan { times } => lan::measure(times),
         What::Restored => restored::measure(),
         What::Chronicle { clients, seconds } => chronicle::measure(clients, Duration::from_secs(seconds)),

@@ -39,6 +39,7 @@ impl Pair {
             cluster: "gossip-cdn".into(),
             cache_bytes: 1 << 20,
             reserve: Reserve::Bytes(0),
+            space: None,
             fresh_key: KEY,
             new_key: None,
             entry: None,

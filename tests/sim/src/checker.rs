@@ -312,13 +312,14 @@ impl Checker {
     }
 
     /// Why a disk is not yet in its final state, with everything in `expected`. `here` names the bytes that are on some
-    /// disk.
+    /// disk. If payloads are placed, it need not have those itself.
     pub(crate) fn gap(
         &self,
         host: usize,
         disk: &Disk,
         expected: &BTreeMap<BlobId, BTreeSet<VersionId>>,
         here: &BTreeSet<ContentHash>,
+        is_placed: bool,
     ) -> Option<String> {
         let platter = disk.platter();
         let found: BTreeMap<BlobId, &Record> = platter.records().map(|(key, record)| (key.blob, record)).collect();
@@ -340,6 +341,7 @@ impl Checker {
                 named.insert(payload.hash);
                 match platter.files().get(&payload.hash) {
                     None if self.memory.is_endangered(payload.hash) && !here.contains(&payload.hash) => _ = waiting.insert(*blob),
+                    None if is_placed && here.contains(&payload.hash) => {}
                     None => return Some(format!("n{host} lacks the bytes {} of {blob}", payload.hash)),
                     Some(bytes) if bytes.hash() != payload.hash => return Some(format!("n{host} holds wrong bytes for {}", payload.hash)),
                     Some(_) => {}

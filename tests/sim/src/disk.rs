@@ -12,6 +12,8 @@
 //! Payload bytes are not stored. A [`Bytes`] stands for them, and its hash is computed from it, so that wrong bytes are
 //! noticed.
 
+mod keeping;
+
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -26,6 +28,8 @@ use gossip_cdn_protocol::history::message::{Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
 use gossip_cdn_protocol::io::{RecordChange, TransferId};
 use gossip_cdn_protocol::item::{Item, KeyHash, RecordKey, StateHash};
+use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::placement::layout::Layout;
 use gossip_cdn_protocol::records::first_key;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Persist, Record, Store, StoreFault, Version, VersionId};
@@ -54,7 +58,7 @@ pub(crate) enum Queued {
     /// The file of a payload, under the hash by which it was requested.
     File { name: ContentHash, bytes: Bytes },
     /// The row that says that a payload is here. A transfer or an upload may wait for it.
-    Row { name: ContentHash, size: u64, transfer: Option<TransferId> },
+    Row { name: ContentHash, size: u64, transfer: Option<TransferId>, is_cache: bool },
     /// The removal of a file.
     Unlink(ContentHash),
     /// A change that the core wants.
@@ -67,6 +71,8 @@ pub(crate) struct Committed {
     pub(crate) queued: Queued,
     /// Covered versions whose bytes were deleted with it.
     pub(crate) dropped: Vec<Dropped>,
+    /// Kept copies that became cache, each with the versions that named it then.
+    pub(crate) let_go: Vec<(ContentHash, Vec<(RecordKey, Version)>)>,
     /// Versions that the disk did not have before.
     pub(crate) fresh: Vec<(BlobId, VersionId)>,
 }
@@ -94,6 +100,13 @@ pub(crate) struct Platter {
     /// Covered versions whose bytes are kept until the covering version's bytes are here.
     retained: BTreeMap<RecordKey, Vec<Version>>,
     missing: BTreeMap<ContentHash, Missing>,
+    /// The rows that are cache.
+    cache: BTreeSet<ContentHash>,
+    /// Missing payloads whose kept copy was found rotten.
+    damaged: BTreeSet<ContentHash>,
+    /// Bytes for payloads; plenty if `None`.
+    space: Option<u64>,
+    layout: Layout,
     members: BTreeMap<NodeId, Member>,
     contacts: Vec<String>,
     ledger: Vec<LedgerEntry>,
@@ -115,11 +128,16 @@ pub(crate) struct Platter {
 
 impl Platter {
     fn apply(&mut self, queued: Queued) -> Committed {
-        let (mut dropped, mut fresh) = (Vec::new(), Vec::new());
+        let (mut dropped, mut fresh, mut let_go) = (Vec::new(), Vec::new(), Vec::new());
         match &queued {
             Queued::File { name, bytes } => drop(self.files.insert(*name, *bytes)),
-            Queued::Row { name, size, .. } => {
+            Queued::Row { name, size, is_cache, .. } => {
                 let replaced = self.rows.insert(*name, *size);
+                if !is_cache {
+                    self.cache.remove(name);
+                } else if replaced.is_none() {
+                    self.cache.insert(*name);
+                }
                 self.payload_bytes += size - replaced.unwrap_or(0);
                 self.on_payload(*name);
             }
@@ -133,9 +151,14 @@ impl Platter {
                 let kept =
                     |change: &HistoryChange| if let HistoryChange::Keep(message) = change { message.proposed_payload() } else { None };
                 self.proposed.extend(persist.history.iter().filter_map(kept));
+                self.cache.retain(|hash| !self.proposed.contains(hash));
                 for change in &persist.records {
                     let before = self.record(change.key).versions().to_vec();
                     let unknown = change.record.versions().iter().filter(|version| !before.contains(version));
+                    unknown
+                        .clone()
+                        .filter_map(|version| version.content.payload())
+                        .for_each(|payload| _ = self.cache.remove(&payload.hash));
                     fresh.extend(unknown.map(|version| (change.key.blob, version.id())));
                     let had: Vec<Version> = before.into_iter().filter(|version| self.has_bytes_of(version)).collect();
                     self.put_record(change);
@@ -144,6 +167,7 @@ impl Platter {
                     let gone = had.into_iter().filter(|version| !self.has_bytes_of(version));
                     dropped.extend(gone.map(|version| Dropped { key: change.key, version: version.id(), held: held() }));
                 }
+                let_go = self.change_keeping(persist).into_iter().map(|hash| (hash, self.naming(hash))).collect();
                 for member in &persist.members {
                     self.members.insert(member.id, member.clone());
                 }
@@ -164,7 +188,7 @@ impl Platter {
                 }
             }
         }
-        Committed { queued, dropped, fresh }
+        Committed { queued, dropped, let_go, fresh }
     }
 
     /// The versions that are here with their bytes.
@@ -238,6 +262,9 @@ impl Platter {
     fn settle(&mut self, hash: ContentHash) {
         let owner = self.owners.get(&hash).and_then(|(size, keys)| Some((*size, *keys.first()?)));
         let here = self.rows.contains_key(&hash);
+        if here || owner.is_none() {
+            self.damaged.remove(&hash);
+        }
         match owner {
             Some((size, key)) if !here => drop(self.missing.insert(hash, Missing { hash, size, key })),
             Some(_) => drop(self.missing.remove(&hash)),
@@ -250,6 +277,7 @@ impl Platter {
                 if let Some(size) = self.rows.get(&hash).copied().filter(|_| !claimed) {
                     self.rows.remove(&hash);
                     self.payload_bytes -= size;
+                    self.cache.remove(&hash);
                     self.unclaimed.push(hash);
                 }
             }
@@ -266,6 +294,9 @@ impl Platter {
     /// The payload turned out to be lost. Live versions that name it lack it now, and covered versions that name it are
     /// dropped.
     fn lose(&mut self, hash: ContentHash) {
+        if !self.cache.remove(&hash) {
+            self.damaged.insert(hash);
+        }
         self.files.remove(&hash);
         self.payload_bytes -= self.rows.remove(&hash).unwrap_or(0);
         for retained in self.retained.values_mut() {
@@ -397,6 +428,36 @@ impl Store for View {
     fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
         let platter = self.0.borrow();
         Ok(platter.owners.get(&hash).into_iter().flat_map(|(_, keys)| keys).filter(|key| key.hash >= from).take(limit).copied().collect())
+    }
+
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+        let platter = self.0.borrow();
+        Ok(platter.rows.get(&hash).map(|size| LocalCopy { size: *size, is_kept: !platter.cache.contains(&hash) }))
+    }
+
+    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+        Ok(self.0.borrow().names(hash))
+    }
+
+    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        Ok(self.0.borrow().owners.range((from, Bound::Unbounded)).take(limit).map(|(hash, _)| *hash).collect())
+    }
+
+    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        Ok(self.0.borrow().damaged.iter().take(limit).copied().collect())
+    }
+
+    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+        Ok(self.0.borrow().awaits(hash))
+    }
+
+    fn space(&self) -> Space {
+        self.0.borrow().space()
+    }
+
+    fn layout(&self) -> Result<Layout, StoreFault> {
+        Ok(self.0.borrow().layout.clone())
     }
 
     fn payload_bytes(&self) -> Result<u64, StoreFault> {
@@ -536,7 +597,12 @@ impl Disk {
 
     /// Queues a payload that arrived: its file, and then its row.
     pub(crate) fn queue_payload(&mut self, name: ContentHash, bytes: Bytes, transfer: Option<TransferId>) {
-        let (file, row) = (Queued::File { name, bytes }, Queued::Row { name, size: bytes.size, transfer });
+        self.queue_copy(name, bytes, transfer, false);
+    }
+
+    /// The same for a payload that may become cache.
+    pub(crate) fn queue_copy(&mut self, name: ContentHash, bytes: Bytes, transfer: Option<TransferId>, is_cache: bool) {
+        let (file, row) = (Queued::File { name, bytes }, Queued::Row { name, size: bytes.size, transfer, is_cache });
         let (first, second) = if self.plant == Some(Plant::RowBeforeFile) { (row, file) } else { (file, row) };
         self.queue.extend([first, second]);
     }

@@ -217,7 +217,17 @@ impl Plan {
 
     /// Draws the kinds of faults, and how bad they are.
     pub(crate) fn draw(rng: &mut ChaCha8Rng) -> Self {
-        let mut on: BTreeSet<FaultKind> = FaultKind::ALL.into_iter().filter(|_| rng.random_bool(0.6)).collect();
+        Self::draw_with(rng, 0.6)
+    }
+
+    /// The same with every kind on.
+    pub(crate) fn draw_for_placement(rng: &mut ChaCha8Rng) -> Self {
+        Self::draw_with(rng, 1.0)
+    }
+
+    /// The same, if each kind is on with that probability.
+    fn draw_with(rng: &mut ChaCha8Rng, probability: f64) -> Self {
+        let mut on: BTreeSet<FaultKind> = FaultKind::ALL.into_iter().filter(|_| rng.random_bool(probability)).collect();
         while on.len() < FEWEST_KINDS {
             on.insert(FaultKind::ALL[rng.random_range(0..FaultKind::ALL.len())]);
         }

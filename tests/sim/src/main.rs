@@ -39,6 +39,9 @@ struct Arguments {
     /// Close the network, and give up to a third of its nodes to a hostile owner.
     #[arg(long)]
     owners: bool,
+    /// Keep 1 to 3 copies of each payload, with every fault on, while disks fill and nodes are drained.
+    #[arg(long)]
+    placement: bool,
     /// A bug to plant, to see that it is caught.
     #[arg(long)]
     plant: Option<Plant>,
@@ -164,6 +167,9 @@ impl Arguments {
         if self.locks {
             replay += " --locks";
         }
+        if self.placement {
+            replay += " --placement";
+        }
         if self.owners {
             replay += " --owners";
         }
@@ -190,6 +196,7 @@ fn main() -> io::Result<ExitCode> {
         writes: arguments.writes.unwrap_or(usual.writes),
         locks: arguments.locks,
         owners: arguments.owners,
+        placement: arguments.placement,
         plant: arguments.plant,
         trace: arguments.trace,
         weigh: arguments.report,

@@ -43,6 +43,9 @@ const AMONG_LOCKS: [Bug; 7] = [
     Bug::KeyUnchecked,
 ];
 
+/// The bugs that show only where nodes let go of copies.
+const IN_PLACEMENT: [Bug; 5] = [Bug::NoMark, Bug::MarkAfterAsking, Bug::StaleAnswerCounted, Bug::CacheCounted, Bug::NamesUnchecked];
+
 /// A bug put in on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plant {
@@ -132,7 +135,8 @@ impl Plant {
     pub fn caught(self) -> Option<(u64, String)> {
         let owners = self.of_core().is_some_and(|bug| AMONG_OWNERS.contains(&bug));
         let locks = self.of_core().is_some_and(|bug| AMONG_LOCKS.contains(&bug));
-        let settings = Settings { plant: Some(self), owners, ..if locks { Settings::of_locks() } else { Settings::default() } };
+        let placement = self.of_core().is_some_and(|bug| IN_PLACEMENT.contains(&bug));
+        let settings = Settings { plant: Some(self), owners, placement, ..if locks { Settings::of_locks() } else { Settings::default() } };
         // An invalid seed has noticed nothing: too little happened in it.
         let noticed = |outcome: Outcome| Some((outcome.seed, outcome.failure.filter(|failure| !failure.starts_with("invalid"))?));
         (1..=ENOUGH).step_by(AT_ONCE).find_map(|first| swarm(first, AT_ONCE as u64, &settings, AT_ONCE).into_iter().find_map(noticed))

@@ -21,6 +21,8 @@ pub struct Outcome {
     pub tried: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
+    /// Copies that nodes let go of.
+    pub let_go: u64,
     /// Faults that acted.
     pub tally: Tally,
     /// The cost of the run.
@@ -34,11 +36,12 @@ pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
     let plan = match (settings.locks, settings.owners) {
         (true, _) => Plan::draw_for_locks,
         (false, true) => Plan::draw_for_owners,
+        (false, false) if settings.placement => Plan::draw_for_placement,
         (false, false) => Plan::draw,
     };
     let mut world = World::new(seed, settings.clone(), plan);
     // A core that breaks its own assertions is a finding like any other. It must not end the other seeds.
-    let ran = std::panic::catch_unwind(AssertUnwindSafe(|| world.swarm()));
+    let ran = std::panic::catch_unwind(AssertUnwindSafe(|| if settings.placement { world.swarm_with_placement() } else { world.swarm() }));
     let broken = ran.err().map(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
         format!("panicked: {}", text.unwrap_or("without a word"))
@@ -50,6 +53,7 @@ pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
         events,
         tried,
         acknowledged,
+        let_go: world.let_go(),
         tally: world.tally().clone(),
         report: world.report(),
         transcript: world.transcript().text().to_owned(),
@@ -91,6 +95,9 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
     }
     let (events, tried, acknowledged) =
         (total(|outcome| outcome.events), total(|outcome| outcome.tried), total(|outcome| outcome.acknowledged));
+    if let let_go @ 1.. = total(|outcome| outcome.let_go) {
+        text += &format!("copies let go {let_go}\n");
+    }
     text + &format!(
         "seeds {}, failed {}\nevents {events}\nwrites {tried}, acknowledged {acknowledged}\nfaults that acted: {tally}\n",
         outcomes.len(),

@@ -86,6 +86,9 @@ impl Transcript {
             Request::Grants(grants) => format!("{} grants", grants.entries.len()),
             Request::Show(show) => format!("show [{}]", self.entries(&show.records)),
             Request::Holds(holds) => format!("holds {}?", hash(holds.hash)),
+            Request::Keeps(asked) => format!("keeps [{}]?", hashes(&asked.hashes)),
+            Request::Leaving(asked) => format!("leaving [{}]", hashes(asked.copies.keys())),
+            Request::Layout(layout) => format!("layout of {}", layout.offers.len()),
             Request::Probe(probe) => format!("probe {}", self.node(probe.id)),
             Request::Snapshot(asked) => {
                 let after = asked.after.map_or_else(String::new, |after| format!(" after {}", blob(after)));
@@ -115,6 +118,8 @@ impl Transcript {
             }
             Answer::Grants(grants) => format!("{} grants", grants.entries.len()),
             Answer::Holds(answer) => if answer.holds { "held" } else { "not held" }.into(),
+            Answer::Keeps(kept) => format!("keeps [{}]", hashes(&kept.hashes)),
+            Answer::Layout(layout) => format!("layout of {}", layout.offers.len()),
             Answer::Probe(probed) => if probed.alive { "alive" } else { "not reached" }.into(),
             Answer::History(answer) => format!("history: {}", history_answer(answer)),
         }
@@ -178,6 +183,10 @@ pub(crate) fn blob(blob: BlobId) -> String {
 /// The first digits of a payload's hash.
 pub(crate) fn hash(hash: ContentHash) -> String {
     format!("p{}", first(&hash.to_string(), 4))
+}
+
+fn hashes<'a>(all: impl IntoIterator<Item = &'a ContentHash>) -> String {
+    all.into_iter().copied().map(hash).collect::<Vec<_>>().join(" ")
 }
 
 fn root(text: &str) -> String {

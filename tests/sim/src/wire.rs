@@ -30,6 +30,9 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Receipts(body) => survives(request, body),
         Request::Grants(body) => survives(request, body),
         Request::Show(body) => survives(request, body),
+        Request::Keeps(body) => survives(request, body),
+        Request::Leaving(body) => survives(request, body),
+        Request::Layout(body) => survives(request, body),
         Request::Holds(body) => survives(request, body),
         Request::Probe(body) => survives(request, body),
         Request::Snapshot(body) => survives(request, body),
@@ -49,6 +52,8 @@ pub(crate) fn answer_survives(answer: &Envelope<Answer>) -> bool {
         Answer::Members(body) => survives(answer, body),
         Answer::Taken(body) => survives(answer, body),
         Answer::Grants(body) => survives(answer, body),
+        Answer::Keeps(body) => survives(answer, body),
+        Answer::Layout(body) => survives(answer, body),
         Answer::Holds(body) => survives(answer, body),
         Answer::Probe(body) => survives(answer, body),
         Answer::Snapshot(body) => survives(answer, body),
@@ -103,6 +108,9 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Sketches(_)
         | Request::Items(_)
         | Request::Snapshot(_)
+        | Request::Keeps(_)
+        | Request::Leaving(_)
+        | Request::Layout(_)
         | Request::Holds(_)
         | Request::Grants(_)
         | Request::Probe(_)
@@ -122,6 +130,8 @@ pub(crate) fn said_in_answer(answer: &mut Answer) -> Said<'_> {
         | Answer::Sketches(_)
         | Answer::Items(_)
         | Answer::Taken(_)
+        | Answer::Keeps(_)
+        | Answer::Layout(_)
         | Answer::Holds(_)
         | Answer::Grants(_)
         | Answer::Probe(_)

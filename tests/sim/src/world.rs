@@ -17,6 +17,7 @@ mod messages;
 mod model;
 mod owners;
 mod perform;
+mod placing;
 mod promises;
 mod rot;
 mod swarm;
@@ -123,6 +124,7 @@ pub struct World {
     checker: Checker,
     chronicle: Chronicle,
     quorums: Quorums,
+    placed: placing::Placed,
     /// Follows the causal messages of clients, if a test asks for it.
     broadcasts: Option<Broadcasts>,
     /// The invitation to this network, if it is closed.
@@ -194,6 +196,7 @@ impl World {
             checker: Checker::default(),
             chronicle: Chronicle::default(),
             quorums: Quorums::default(),
+            placed: placing::Placed::default(),
             broadcasts: None,
             invitation: None,
             forger: None,

@@ -12,5 +12,6 @@ mod history;
 mod hostile;
 mod meter;
 mod owners;
+mod placement;
 mod scenarios;
 mod swarm;

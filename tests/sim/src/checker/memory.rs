@@ -159,6 +159,11 @@ impl Checker {
         self.memory.endangered.extend(hash);
     }
 
+    /// A host has let go of its copy of these versions, after enough others had theirs. Its receipts still count.
+    pub(crate) fn on_let_go(&mut self, host: usize, versions: impl Iterator<Item = (BlobId, VersionId)>) {
+        self.memory.had.extend(versions.map(|(blob, id)| (host, blob, id)));
+    }
+
     /// A host found that bytes on its disk have rotted.
     pub(crate) fn on_rotten(&mut self, host: usize, hash: ContentHash) {
         self.memory.rotted.insert((host, hash));

@@ -169,6 +169,7 @@ impl Arena {
                 self.queue.push_back((number, Input::Joined(call, Ok(told))));
             }
             Output::Persist(persist) => self.hosts[number].disk.queue(Queued::Persist(persist)),
+            Output::Inspect(call, hashes) => self.queue.push_back((number, Input::Inspected(call, hashes))),
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Event(Event::Delivered(_)) => self.survived.delivered += 1,
             Output::Stop(_) | Output::IdentityTaken(_) => self.restart(number),
@@ -280,6 +281,7 @@ impl Host {
             bootstraps,
             heartbeats: false,
             standalone: false,
+            placement: Default::default(),
             found: false,
             voters: 7,
             papers: None,

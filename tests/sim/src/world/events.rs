@@ -54,6 +54,8 @@ pub(super) enum Event {
     Relief(usize),
     Doom(Life),
     BootstrapUp,
+    /// Something happens that moves copies.
+    Stir,
     /// The hostile guest sends a forgery.
     Forge,
     /// The founder expels the hostile guest.
@@ -90,6 +92,7 @@ impl Event {
             | Self::Relief(_)
             | Self::Doom(_)
             | Self::BootstrapUp
+            | Self::Stir
             | Self::Forge
             | Self::Expel
             | Self::PutBack(_)
@@ -222,6 +225,7 @@ impl World {
             Event::Scrub(host) => self.scrub(host),
             Event::Write => self.write_by_dice(),
             Event::Say => self.say_by_dice(),
+            Event::Stir => self.stir(),
             Event::Forge => self.forge(),
             Event::Expel => self.expel_hostile_guest(),
             Event::Trouble => self.trouble(),

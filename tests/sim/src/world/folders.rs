@@ -69,6 +69,7 @@ impl World {
     pub fn put_back(&mut self, number: usize, again: Again) {
         let Some(Kept { platter, key, horizon }) = self.hosts[number].kept.take() else { return };
         let was_running = self.hosts[number].core.is_some();
+        self.placed.on_loss(self.now, None);
         self.kill(number, usize::MAX);
         let host = &mut self.hosts[number];
         let before = host.disk.put_back(platter);

@@ -30,6 +30,8 @@ const MOST_HURRIES: u32 = 1000;
 pub(super) struct Landing {
     pub(super) from: Option<NodeId>,
     pub(super) open: usize,
+    /// The payloads that become cache.
+    pub(super) cache: Vec<ContentHash>,
     pub(super) results: Vec<(ContentHash, Result<(), FetchFault>)>,
 }
 
@@ -265,7 +267,9 @@ impl World {
         let (found, voters) = (self.founders.contains(&number), self.seats);
         let invitation = host.invitation.as_ref().or(self.invitation.as_ref()).cloned().filter(|_| !self.uninvited.contains(&number));
         let papers = invitation.map(|invitation| host.credentials(invitation));
-        let config = Config { cluster: CLUSTER.into(), address, bootstraps, heartbeats: false, standalone: false, found, voters, papers };
+        let placement = self.placed.config(number);
+        let config =
+            Config { placement, cluster: CLUSTER.into(), address, bootstraps, heartbeats: false, standalone: false, found, voters, papers };
         let identity = Identity { key: host.key.public(), incarnation };
         let (told, again, id, life) = (host.told, host.life > 1, host.id, host.life);
         let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());

@@ -29,7 +29,8 @@ impl World {
         let expected = self.checker.expected();
         let platters: Vec<_> = running.iter().map(|host| host.disk.platter()).collect();
         let here = self.checker.claimed(platters.iter().map(|platter| &**platter));
-        running.iter().find_map(|host| self.checker.gap(host.number, &host.disk, &expected, &here))
+        let gap = running.iter().find_map(|host| self.checker.gap(host.number, &host.disk, &expected, &here, self.placed.is_on()));
+        gap.or_else(|| self.placement_gap(&running, &here))
     }
 
     /// A running node that another node does not believe to be alive.

@@ -48,6 +48,9 @@ impl World {
             | Request::Items(_)
             | Request::Snapshot(_)
             | Request::Receipts(_)
+            | Request::Keeps(_)
+            | Request::Leaving(_)
+            | Request::Layout(_)
             | Request::Holds(_)
             | Request::Show(_)
             | Request::Grants(_)
@@ -79,6 +82,7 @@ impl World {
             Answer::Snapshot(page) => page.give.truncate(page.give.len() / 2),
             Answer::Members(list) => self.slander(&mut list.members),
             Answer::Probe(probed) => probed.alive = !probed.alive,
+            Answer::Keeps(_) | Answer::Layout(_) => return,
             Answer::Holds(holds) => holds.holds = !holds.holds,
             Answer::History(answer) => match &mut **answer {
                 HistoryAnswer::Versions(Known { slot, .. }) => *slot += self.rng.random_range(1..1000),

@@ -156,7 +156,7 @@ impl World {
 
     /// Why the network is not at rest yet; `None` if it is.
     pub(super) fn any_gap(&self) -> Option<String> {
-        self.gap().or_else(|| self.history_gap().filter(|_| !self.careless && !self.stays_apart()))
+        self.gap().or_else(|| self.history_gap().filter(|_| !self.settings.placement && !self.careless && !self.stays_apart()))
     }
 
     /// The histories that running nodes belong to, and one of them that none of these nodes has left.

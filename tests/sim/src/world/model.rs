@@ -17,6 +17,8 @@ pub struct Settings {
     pub owners: bool,
     /// Whether clients compete for a lock.
     pub locks: bool,
+    /// Whether each payload is kept by only some nodes. Every kind of fault is on then.
+    pub placement: bool,
     /// A bug to plant.
     pub plant: Option<Plant>,
     /// Whether to record a transcript.
@@ -27,7 +29,17 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { nodes: None, seconds: 60, writes: 150, owners: false, locks: false, plant: None, trace: false, weigh: false }
+        Self {
+            nodes: None,
+            seconds: 60,
+            writes: 150,
+            owners: false,
+            locks: false,
+            placement: false,
+            plant: None,
+            trace: false,
+            weigh: false,
+        }
     }
 }
 

@@ -57,6 +57,7 @@ impl World {
             Output::Answer(call, answer) => self.answer(number, call, answer),
             Output::Reply(call, reply) => self.on_reply(number, call, reply),
             Output::Persist(persist) => self.persist(number, persist, writing),
+            Output::Inspect(call, hashes) => self.inspect(number, call, hashes),
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::IdentityTaken(conflict) => self.give_up(number, &conflict),
             // The nodes share no network segment, so heartbeats are off.
@@ -144,6 +145,10 @@ impl World {
             pinned = Some(name);
             self.sync(number);
         }
+        if let (None, true, Some(Content::Payload(restored))) = (pinned, self.placed.is_on(), &writing.content) {
+            self.hosts[number].disk.pin(restored.hash);
+            pinned = Some(restored.hash);
+        }
         self.hosts[number].clients.insert(call, pinned);
         self.input_of_write(number, Input::Command(call, Command::Write(wish.write)), Some(&writing));
         Some(call)
@@ -163,6 +168,8 @@ impl World {
                 Reply::Write(Err(fault)) => format!("not written: {fault:?}"),
                 Reply::Want(result) => format!("wanted: {result:?}"),
                 Reply::Holders(holders) => format!("{} holders", holders.as_ref().map_or(0, |holders| holders.holders.len())),
+                Reply::Count(counts) => format!("copies {counts:?}"),
+                Reply::Layout(result) => format!("layout {result:?}"),
                 Reply::Introduce(result) => format!("introduced: {}", result.is_ok()),
                 Reply::Say(result) => format!("said: {}", result.is_ok()),
                 Reply::AdoptHistory(result) => format!("adopted: {}", result.is_ok()),
@@ -280,6 +287,7 @@ impl World {
             }
         }
         persist.history.iter().for_each(|change| self.checker.on_saved(change));
+        committed.let_go.iter().for_each(|(hash, naming)| self.check_letting_go(number, *hash, naming));
         let sound = self.quorums.on_durable(self.hosts[number].id, &persist.history);
         self.require_of_history(sound.map_err(|what| format!("n{number} has {what}")));
         self.checker.on_issued(self.hosts[number].id, persist.incarnation.unwrap_or_default());
@@ -336,6 +344,7 @@ impl World {
         let attacks = to.is_some_and(|to| self.attacks(number, to));
         self.lie_in_request(number, attacks, &mut request.body);
         self.equivocate(number, target, &mut request.body);
+        self.watch_placement(number, attacks, &mut request.body);
         let written = !self.is_sample() || wire::request_survives(&request);
         self.checker.require(written, || format!("n{number} sends a request that does not survive the wire: {request:?}"));
         if attacks {
@@ -395,6 +404,9 @@ impl World {
             return;
         }
         self.occupy(to, bytes);
+        if let Request::Layout(layout) = &mut request.body {
+            self.distort(to, layout);
+        }
         self.report.copies += wire::said_in_request(&mut request.body).entries().len() as u64;
         if let (Some(broadcasts), Request::History(call)) = (&mut self.broadcasts, &request.body) {
             broadcasts.on_call(request.sender, self.hosts[to].id, call);
@@ -454,6 +466,7 @@ impl World {
                 said.winners_only();
             }
             self.lie_in_answer(number, attacks, &mut envelope.body);
+            self.boast(number, kind, attacks, &mut envelope.body);
             let written = !self.is_sample() || wire::answer_survives(envelope);
             self.checker.require(written, || format!("n{number} gives an answer that does not survive the wire: {envelope:?}"));
             if attacks {
@@ -481,6 +494,9 @@ impl World {
         }
         let Some(kind) = self.hosts[life.0].calls.remove(&call) else { return };
         self.occupy(life.0, bytes);
+        if let Ok(Envelope { body: Answer::Layout(layout), .. }) = &mut result {
+            self.distort(life.0, layout);
+        }
         if self.transcript.is_on() {
             let (from, text) = match &result {
                 Ok(answer) => (self.transcript.node(answer.sender), self.transcript.answer(&answer.body)),
@@ -576,7 +592,7 @@ impl World {
         let silence = fetch.wants.iter().map(|missing| (missing.hash, Arrived::Unreachable)).collect();
         let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchFault::Unreachable))).collect();
         host.fetches.insert(fetch.transfer);
-        host.landings.insert(fetch.transfer, Landing { from: fetch.from.id, open: 0, results });
+        host.landings.insert(fetch.transfer, Landing { from: fetch.from.id, open: 0, cache: fetch.cache.clone(), results });
         let from_there = host.landings.values().filter(|landing| landing.from == fetch.from.id).count();
         let bounded = host.landings.len() <= MAX_RUNNING && from_there <= MAX_RUNNING_PER_PEER;
         self.checker.require(bounded, || format!("n{number} runs more transfers at once than it says it does"));
@@ -634,16 +650,17 @@ impl World {
         }
         let plant = self.settings.plant;
         let from = self.hosts[to.0].landings.get(&transfer).and_then(|landing| landing.from);
+        let cache = self.hosts[to.0].landings.get(&transfer).map(|landing| landing.cache.clone()).unwrap_or_default();
         let mut landing = Landing { from, ..Landing::default() };
         for (hash, arrived) in results {
             let full = self.hosts[to.0].full;
             self.meter_payload(to.0, hash, arrived);
             let result = match arrived {
-                Arrived::Bytes(_) if full => Err(FetchFault::Local),
+                Arrived::Bytes(bytes) if full || !self.hosts[to.0].disk.fits(bytes.size) => Err(FetchFault::Local),
                 Arrived::Bytes(_) if plant == Some(Plant::FetchedWithoutBytes) => Ok(()),
                 Arrived::Bytes(bytes) if bytes.hash() == hash || plant == Some(Plant::UnverifiedBytes) => {
                     landing.open += 1;
-                    self.hosts[to.0].disk.queue_payload(hash, bytes, Some(transfer));
+                    self.hosts[to.0].disk.queue_copy(hash, bytes, Some(transfer), cache.contains(&hash));
                     Ok(())
                 }
                 Arrived::Short(bytes) if plant == Some(Plant::PartTakenForWhole) => {

@@ -24,6 +24,7 @@ impl World {
 
     /// The bytes of a payload rot on the disk of a host.
     pub fn rot(&mut self, number: usize, hash: ContentHash) {
+        self.placed.on_loss(self.now, Some(hash));
         self.spoil(number, |disk| disk.rot(hash));
     }
 

@@ -138,7 +138,7 @@ impl World {
         let record = record.and_then(Result::ok).unwrap_or_default();
         let mut wish = self.client.wish(blob, &record, &mut self.rng);
         // A history that may fork decides nothing reliably.
-        wish.write.condition.take_if(|_| self.careless);
+        wish.write.condition.take_if(|_| self.careless || self.settings.placement && self.founders.is_empty());
         self.ask_for_write(host, wish);
         if let Some(blob) = blob.filter(|_| self.rng.random_ratio(1, 8)) {
             self.ask_by_dice(host, blob);
@@ -309,7 +309,7 @@ impl World {
         if self.flood > 0 || self.hosts[host].is_hostile() || self.hosts[host].core.is_none() {
             return;
         }
-        self.flood = self.rng.random_range(100..400);
+        self.flood = self.rng.random_range(100..400) / if self.settings.placement { 8 } else { 1 };
         self.acted(FaultKind::Flood);
         for _ in 0..self.flood {
             self.write_at(host);
@@ -361,7 +361,7 @@ impl World {
     }
 
     /// Ends all faults, and makes every host run.
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.note(None, format_args!("heals"));
         self.healing = true;
         self.network.heal();
@@ -393,7 +393,7 @@ impl World {
         }
     }
 
-    fn come_to_rest(&mut self, most_hosts: usize) {
+    pub(super) fn come_to_rest(&mut self, most_hosts: usize) {
         self.checker.require(self.hosts.len() <= most_hosts.max(11), || "too many hosts".into());
         let end = self.now + HEALING;
         while self.now < end && self.checker.failure().is_none() && self.any_gap().is_some() {

@@ -1,0 +1,116 @@
+//! `settings` and `drain`: how many copies a network keeps, and how a node hands its own over.
+
+use std::time::Duration;
+
+use awc::http::Method;
+use clap::Args;
+use gossip_cdn_protocol::placement::layout::CopyCount;
+use serde_json::Value;
+
+use super::client::{Client, collect, with_query};
+use super::fault::{CommandFault, Tally};
+use super::screen::{Screen, bytes, entries, text_of};
+use super::{Connection, Outcome};
+use crate::config::Span;
+
+/// How often to ask the node for its progress.
+const ASK: Duration = Duration::from_millis(500);
+/// After so many questions the progress is printed.
+const TOLD_EVERY: u32 = 10;
+
+/// Arguments of `settings`.
+#[derive(Debug, Args)]
+pub struct SettingsArgs {
+    /// copies=N or copies=all: how many nodes keep each blob. away=TIME: when others take over from a node that is gone
+    #[arg(value_name = "NAME=VALUE", value_parser = setting)]
+    changes: Vec<(&'static str, Option<String>)>,
+    /// Print the node's JSON, which also tells what each node gives
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `drain`.
+#[derive(Debug, Args)]
+pub struct DrainArgs {
+    /// End the draining: the node takes uploads and keeps copies again
+    #[arg(long)]
+    undo: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// A setting as a part of a query.
+fn setting(text: &str) -> Result<(&'static str, Option<String>), String> {
+    match text.split_once('=') {
+        Some(("copies", value)) => Ok(("copies", Some(value.parse::<CopyCount>().map_err(|bad| bad.to_string())?.to_string()))),
+        Some(("away", value)) => Ok(("away", Some(value.parse::<Span>()?.0.as_secs().to_string()))),
+        _ => Err("write copies=3, copies=all or away=1h".into()),
+    }
+}
+
+async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Value, CommandFault> {
+    client.parse(&collect(client.success(client.write(Method::POST, &with_query("/-/placement", query)).send()).await?).await?)
+}
+
+fn number(value: &Value, name: &str) -> u64 {
+    value[name].as_u64().unwrap_or_default()
+}
+
+pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, json, connection }: SettingsArgs) -> Outcome {
+    let client = connection.client();
+    let shown = if changes.is_empty() { client.json("/-/placement").await? } else { change(&client, &changes).await? };
+    let away = humantime::format_duration(Duration::from_secs(number(&shown, "away")));
+    screen.line(&if json { shown.to_string() } else { format!("copies={}\naway={away}", text_of(&shown, "copies")) })?;
+    Ok(Tally::default())
+}
+
+pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: DrainArgs) -> Outcome {
+    let client = connection.client();
+    let mut shown = change(&client, &[("drain", Some((!undo).to_string()))]).await?;
+    if undo {
+        return Ok(Tally::default());
+    }
+    let (mut asked, mut told) = (0, number(&shown, "kept"));
+    while number(&shown, "kept") > 0 {
+        if let Some(why) = obstacle(&shown) {
+            return Err(CommandFault::Failed(format!("the drain cannot end: {why}")));
+        }
+        asked += 1;
+        if asked % TOLD_EVERY == 0 {
+            let kept = number(&shown, "kept");
+            let why = if std::mem::replace(&mut told, kept) == kept { delays(&shown) } else { String::new() };
+            screen.note(&format!("{kept} payloads of {} are left{why}", bytes(number(&shown, "kept_bytes"))));
+        }
+        tokio::time::sleep(ASK).await;
+        shown = client.json("/-/placement").await?;
+    }
+    screen.line(&format!("{} keeps nothing any more, and may be switched off", client.node))?;
+    Ok(Tally::default())
+}
+
+/// Why a drain cannot end without an operator.
+fn obstacle(shown: &Value) -> Option<String> {
+    let Some(copies) = text_of(shown, "copies").parse::<u64>().ok().filter(|_| shown["draining"] == true) else {
+        return Some("it was undone, or the network has copies=all now".into());
+    };
+    let most = number(shown, "copies_elsewhere");
+    let fewer = if most > 0 { format!(", or run `gossip-cdn settings copies={most}`") } else { String::new() };
+    (most < copies).then(|| {
+        format!(
+            "the other nodes can keep only {most} of {copies} copies. Add a node{fewer}. This node takes no uploads until \
+             `gossip-cdn drain --undo`"
+        )
+    })
+}
+
+/// The nodes for which a drain may be waiting.
+fn delays(shown: &Value) -> String {
+    let delay = |node: &Value| match text_of(node, "address") {
+        address if node["live"] == false => Some(format!("; {address} is away: start it, or `gossip-cdn forget` it")),
+        address if number(node, "room") < number(shown, "kept_bytes") => Some(format!("; {address} may be too full: add space")),
+        _ => None,
+    };
+    entries(shown, "nodes").filter(|node| number(node, "space") > 0).filter_map(delay).collect()
+}

@@ -1,0 +1,184 @@
+//! Letting go: the only way in which a kept copy becomes cache.
+//!
+//! 1. The node marks the copy. Until the mark ends, it tells every node that wants to leave "not here".
+//! 2. It asks the keepers, and sends the [`Names`] of the payload. A keeper says "here" if it has read its copy and found
+//!    it whole, and the copy is kept, unmarked, and has the same names on its disk.
+//! 3. If enough keepers have said "here" to this very question within [`VALID`], one commit makes the copy cache, unless
+//!    its names have changed. The mark ends after that commit, or when the node gives up.
+//!
+//! Enough is the setting of the network, however few nodes this one sees. Of all nodes that let go, take the one that
+//! marked last: the nodes that it counted were unmarked after that, so they still have their copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::allowance;
+use crate::ids::{ContentHash, NodeId};
+use crate::io::{Outbox, Output, PeerCall, Persist};
+use crate::node::{After, Node, Purpose};
+use crate::placement::keeping::{KeepingChange, Names};
+use crate::placement::suffice;
+use crate::planted::{Bug, is_planted};
+use crate::reconciliation::BUSY;
+use crate::store::{Missing, Store, StoreFault};
+use crate::time::{Instant, Now};
+use crate::wire::{Answer, Keeps, Leaving, Request};
+
+/// How long after the question its answers count.
+const VALID: Duration = Duration::from_secs(10);
+/// How long a node waits for the last answer. The others still count then.
+const PATIENCE: Duration = Duration::from_secs(8);
+/// Bytes that a slow, busy disk reads in a second. A guess.
+const SLOW_READ: u64 = 16 << 20;
+/// One question is about at most so many bytes, or about one larger payload.
+const MAX_READ: u64 = 4 * SLOW_READ;
+/// A larger payload may be read too late for its question. So its reading counts for this long, and for the time that a
+/// slow keeper needs for the same.
+const REMEMBERED: Duration = Duration::from_secs(60);
+/// Most questions for which a node reads at once.
+const MAX_READINGS: usize = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct LettingGo {
+    /// The marked copies: at most those of one review.
+    marked: BTreeMap<ContentHash, Names>,
+    /// The number of the open question, and when it was asked.
+    question: Option<(u64, Instant)>,
+    /// The keepers whose answers are still to come.
+    open: BTreeSet<NodeId>,
+    /// The keepers that said "here".
+    here: BTreeMap<ContentHash, BTreeSet<NodeId>>,
+    /// The questions of peers for which the disk reads, with the account of each peer.
+    readings: BTreeMap<PeerCall, (NodeId, Leaving)>,
+    /// Until when large payloads count as whole. The speed of the disk bounds them.
+    whole: BTreeMap<ContentHash, Instant>,
+}
+
+impl LettingGo {
+    pub(super) fn is_under_way(&self) -> bool {
+        !self.marked.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.question.map(|(_, asked)| asked + PATIENCE)
+    }
+
+    fn is_marked(&self, hash: ContentHash) -> bool {
+        let is_ignored = is_planted(Bug::NoMark) || is_planted(Bug::MarkAfterAsking) && self.question.is_some();
+        self.marked.contains_key(&hash) && !is_ignored
+    }
+
+    /// A keeper has answered the question with that number. A failed call is an empty answer.
+    pub(super) fn on_answer(&mut self, peer: NodeId, number: u64, answer: Keeps) {
+        if self.question.is_some_and(|(open, _)| open == number) && self.open.remove(&peer) {
+            answer.hashes.into_iter().for_each(|hash| _ = self.here.entry(hash).or_default().insert(peer));
+        }
+    }
+
+    /// The commit is on disk, or there will be none.
+    pub(super) fn unmark(&mut self) {
+        self.marked.clear();
+        if !is_planted(Bug::StaleAnswerCounted) {
+            self.here.clear();
+        }
+    }
+
+    /// The node stops, so it answers no more questions.
+    pub(super) fn refuse_all(&mut self, out: &mut Outbox) {
+        out.extend(std::mem::take(&mut self.readings).into_keys().map(|call| Output::Answer(call, Err(BUSY))));
+    }
+}
+
+impl<S: Store> Node<S> {
+    /// Whether the copies of these different peers are enough for the network.
+    pub(super) fn suffice<'a>(&self, peers: impl IntoIterator<Item = &'a NodeId>) -> bool {
+        let owners = peers.into_iter().filter_map(|id| self.membership.owner_of(*id));
+        self.settings().copies.number().is_some_and(|copies| suffice(owners, copies))
+    }
+
+    /// Marks copies, and asks their keepers.
+    pub(super) fn begin_leaving(&mut self, now: Now, copies: Vec<(&Missing, Vec<NodeId>)>, out: &mut Outbox) -> Result<(), StoreFault> {
+        let (mut questions, mut bytes) = (BTreeMap::<NodeId, BTreeMap<_, _>>::new(), 0);
+        for (&Missing { hash, size, .. }, keepers) in copies {
+            if bytes > 0 && bytes + size > MAX_READ {
+                self.placing.agenda.hurry(hash, now.instant);
+            } else if let Some(names) = self.records.store().names(hash)? {
+                bytes += size;
+                self.placing.letting_go.marked.insert(hash, names);
+                keepers.into_iter().for_each(|keeper| _ = questions.entry(keeper).or_default().insert(hash, names));
+            }
+        }
+        let number = self.number();
+        self.placing.letting_go.question = self.placing.letting_go.is_under_way().then_some((number, now.instant));
+        for (peer, copies) in questions {
+            if let Some(target) = self.membership.target(peer) {
+                self.placing.letting_go.open.insert(peer);
+                self.call(target, Request::Leaving(Leaving { copies }), Purpose::Leaving(peer, number), out);
+            }
+        }
+        Ok(())
+    }
+
+    /// When all keepers have answered or the time is up, lets go of the copies that enough of them have.
+    pub(super) fn end_leaving(&mut self, now: Now, out: &mut Outbox) {
+        let LettingGo { question, open, .. } = &mut self.placing.letting_go;
+        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || now.instant >= *asked + PATIENCE) else { return };
+        open.clear();
+        let LettingGo { marked, here, .. } = &self.placing.letting_go;
+        let is_safe = |hash| now.instant <= asked + VALID && here.get(hash).is_some_and(|peers| self.suffice(peers));
+        let keeping: Vec<_> =
+            marked.iter().filter(|(hash, _)| is_safe(*hash)).map(|(hash, names)| (*hash, KeepingChange::LetGo(*names))).collect();
+        if keeping.is_empty() {
+            return self.placing.letting_go.unmark();
+        }
+        self.persist(Persist { keeping, ..Persist::default() }, After { unmarks: true, ..After::default() }, out);
+    }
+
+    /// A peer wants to leave copies. The answer waits until the disk has read this node's.
+    pub(super) fn on_leaving(
+        &mut self,
+        now: Now,
+        peer: NodeId,
+        call: PeerCall,
+        asked: Leaving,
+        out: &mut Outbox,
+    ) -> Result<(), StoreFault> {
+        let (account, LettingGo { readings, whole, .. }) = (self.membership.account(peer), &mut self.placing.letting_go);
+        if self.leaving || readings.len() >= MAX_READINGS || readings.values().any(|(other, _)| *other == account) {
+            out.push(Output::Answer(call, Err(BUSY)));
+            return Ok(());
+        }
+        whole.retain(|_, until| *until > now.instant);
+        let (mut unread, mut bytes) = (Vec::new(), 0);
+        for hash in asked.copies.keys().filter(|hash| !whole.contains_key(hash)) {
+            if let Some(copy) = self.records.store().copy(*hash)?.filter(|_| bytes <= MAX_READ) {
+                bytes += copy.size;
+                unread.push(*hash);
+            }
+        }
+        readings.insert(call, (account, asked));
+        self.charge(now, peer, allowance::of_reading(bytes));
+        out.push(Output::Inspect(call, unread));
+        Ok(())
+    }
+
+    /// The disk has read copies for a peer's question, and found these whole.
+    pub(super) fn on_inspected(&mut self, now: Now, call: PeerCall, read: &[ContentHash], out: &mut Outbox) -> Result<(), StoreFault> {
+        let (store, state) = (self.records.store(), &mut self.placing.letting_go);
+        let Some((_, asked)) = state.readings.remove(&call) else { return Ok(()) };
+        let mut here = Keeps::default();
+        for (hash, names) in asked.copies {
+            let Some(copy) = store.copy(hash)? else { continue };
+            if read.contains(&hash) && copy.size > MAX_READ {
+                state.whole.insert(hash, now.instant + REMEMBERED + Duration::from_secs(copy.size / SLOW_READ));
+            }
+            let is_whole = read.contains(&hash) || state.whole.contains_key(&hash);
+            let stays = (copy.is_kept || is_planted(Bug::CacheCounted)) && !state.is_marked(hash);
+            if is_whole && stays && (store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked)) {
+                here.hashes.insert(hash);
+            }
+        }
+        out.push(Output::Answer(call, Ok(self.envelope(Answer::Keeps(here)))));
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! The agenda: the payloads that a node has to review, and when.
+//!
+//! 1. A payload stays on it until a review finds nothing to do. The pause between its reviews grows.
+//! 2. After a change of the layout, a sweep goes through all payloads, a page at a time.
+//! 3. It lists at most [`MAX_LISTED`] payloads. A later sweep finds those that did not fit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::ChaCha8Rng;
+
+use crate::ids::ContentHash;
+use crate::membership::schedule::Schedule;
+use crate::time::Instant;
+
+/// Most payloads listed: some megabytes.
+const MAX_LISTED: usize = 16_384;
+/// The pause before a first review. A guess: by then the keepers have a small upload.
+const FIRST_PAUSE: Duration = Duration::from_millis(400);
+/// The pause doubles so often.
+const DOUBLINGS: u32 = 5;
+/// How soon a sweep looks for payloads that did not fit.
+const AFTER_OVERFLOW: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(crate) struct Agenda {
+    /// How often each listed payload was reviewed.
+    reviews: BTreeMap<ContentHash, u32>,
+    /// The listed payloads that are not under review.
+    due: Schedule<ContentHash>,
+    /// The listed payloads that had too few copies at their last review.
+    short: BTreeSet<ContentHash>,
+    /// The sweep under way continues after this payload.
+    behind: Option<ContentHash>,
+    next_sweep: Option<Instant>,
+}
+
+impl Agenda {
+    /// Something has happened to a payload, so it is reviewed soon.
+    pub(crate) fn note(&mut self, hash: ContentHash, now: Instant) {
+        self.list(hash, 0, now + FIRST_PAUSE);
+    }
+
+    /// The same without a pause.
+    pub(crate) fn hurry(&mut self, hash: ContentHash, now: Instant) {
+        self.list(hash, 0, now);
+    }
+
+    /// Lists a payload, unless it is listed.
+    pub(crate) fn include(&mut self, hash: ContentHash, now: Instant) {
+        if !self.reviews.contains_key(&hash) {
+            self.note(hash, now);
+        }
+    }
+
+    /// A review has left something to do. The pause is random, so that two nodes do not keep refusing each other.
+    pub(crate) fn put_off(&mut self, hash: ContentHash, is_short: bool, now: Instant, rng: &mut ChaCha8Rng) {
+        let reviews = self.reviews(hash).unwrap_or(0);
+        let pause = FIRST_PAUSE * (1 << reviews.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
+        if self.list(hash, reviews.saturating_add(1), now + pause) && is_short {
+            self.short.insert(hash);
+        } else {
+            self.short.remove(&hash);
+        }
+    }
+
+    fn list(&mut self, hash: ContentHash, reviews: u32, at: Instant) -> bool {
+        let fits = self.reviews.len() < MAX_LISTED || self.reviews.contains_key(&hash);
+        if fits {
+            self.reviews.insert(hash, reviews);
+            self.due.set(hash, at);
+        } else {
+            self.next_sweep.get_or_insert(at + AFTER_OVERFLOW);
+        }
+        fits
+    }
+
+    /// A review has found nothing to do. If the payload was noted meanwhile, it stays listed.
+    pub(crate) fn settle(&mut self, hash: ContentHash) {
+        self.short.remove(&hash);
+        if !self.due.contains(hash) {
+            self.reviews.remove(&hash);
+        }
+    }
+
+    /// How often a payload was reviewed; `None` if it is not listed.
+    pub(crate) fn reviews(&self, hash: ContentHash) -> Option<u32> {
+        self.reviews.get(&hash).copied()
+    }
+
+    /// Takes payloads that are due. The caller settles each one or puts it off.
+    pub(crate) fn take_due(&mut self, now: Instant, most: usize) -> BTreeSet<ContentHash> {
+        std::iter::from_fn(|| self.due.pop_due(now)).take(most).collect()
+    }
+
+    /// Asks for a sweep. One that is under way ends first.
+    pub(crate) fn sweep(&mut self, now: Instant) {
+        self.next_sweep = Some(now);
+    }
+
+    /// Takes the next page of a sweep, if one is due. `read` gets the payload after which the page begins.
+    pub(crate) fn take_page<E>(
+        &mut self,
+        now: Instant,
+        most: usize,
+        read: impl FnOnce(Option<ContentHash>) -> Result<Vec<ContentHash>, E>,
+    ) -> Result<Vec<ContentHash>, E> {
+        if self.behind.is_none() && self.next_sweep.take_if(|at| *at <= now).is_none() {
+            return Ok(vec![]);
+        }
+        let page = read(self.behind)?;
+        self.behind = page.last().copied().filter(|_| page.len() == most);
+        page.iter().for_each(|hash| _ = self.due.remove(*hash));
+        Ok(page)
+    }
+
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.behind.is_some() || self.next_sweep.is_some()
+    }
+
+    /// How many payloads are listed, and how many of them have too few copies.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        (self.reviews.len(), self.short.len())
+    }
+
+    /// When the next review is due.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        [self.behind.map(|_| Instant(0)), self.next_sweep, self.due.first()].into_iter().flatten().min()
+    }
+}

@@ -1,0 +1,175 @@
+//! The space that a node gives to payloads, and the cache that fills what kept copies leave of it.
+//!
+//! 1. Uploads and transfers book their bytes before they write them. Kept and booked bytes never exceed the space.
+//! 2. Cache counts as room: the writer removes it before booked bytes are written ([`crate::writer::commit`]).
+//! 3. Cache also leaves [`HEADROOM`] of the disk free, so that it never keeps records out.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::placement::keeping::Space;
+use quick_cache::sync::Cache;
+
+use crate::writer::queue::Request;
+use crate::{Shared, Store, lock};
+
+/// Bytes beyond the reserve that cache leaves free. A guess: what the tables grow by between two commits.
+const HEADROOM: u64 = 256 << 20;
+/// How many payloads are remembered as read.
+const REMEMBERED: usize = 65_536;
+
+/// The bytes that are on their way to the disk.
+#[derive(Default)]
+struct Booked {
+    bytes: u64,
+    /// For each payload that is being fetched: its transfers, its size, and whether it becomes cache.
+    fetches: BTreeMap<ContentHash, (usize, u64, bool)>,
+}
+
+/// What the store remembers about its space. None of it is on disk.
+pub(crate) struct SpaceState {
+    booked: Mutex<Booked>,
+    /// Whether any copy is cache. If none is, readers leave no trace.
+    pub(crate) has_cache: AtomicBool,
+    /// Payloads that clients have read since the hand passed them.
+    pub(crate) read: Cache<ContentHash, ()>,
+    /// The hand of the clock: the search for cache to remove continues after this hash.
+    pub(crate) hand: Mutex<[u8; 32]>,
+}
+
+impl Default for SpaceState {
+    fn default() -> Self {
+        Self { booked: Mutex::default(), has_cache: false.into(), read: Cache::new(REMEMBERED), hand: Mutex::default() }
+    }
+}
+
+impl SpaceState {
+    /// A client reads a payload that is here.
+    pub(crate) fn on_read(&self, hash: ContentHash) {
+        if self.has_cache.load(Ordering::Relaxed) && self.read.get(&hash).is_none() {
+            self.read.insert(hash, ());
+        }
+    }
+
+    /// Whether a payload that is being fetched becomes cache.
+    pub(crate) fn is_for_cache(&self, hash: ContentHash) -> bool {
+        lock(&self.booked).fetches.get(&hash).is_some_and(|(.., is_cache)| *is_cache)
+    }
+}
+
+/// Space for an upload or a transfer, until this is dropped.
+pub struct Booking {
+    shared: Arc<Shared>,
+    /// The bytes of an upload.
+    bytes: u64,
+    /// The payload of a transfer. All its transfers book it once together.
+    fetched: Option<ContentHash>,
+}
+
+impl Booking {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), bytes: 0, fetched: None }
+    }
+
+    /// Books more bytes of an upload, and waits until cache has made way.
+    pub(crate) async fn extend(&mut self, bytes: u64) -> io::Result<()> {
+        if self.shared.options.space.is_some() {
+            self.shared.book(&mut lock(&self.shared.space.booked), bytes)?;
+            self.bytes += bytes;
+        }
+        self.shared.make_way().await
+    }
+}
+
+impl Drop for Booking {
+    fn drop(&mut self) {
+        if self.bytes == 0 && self.fetched.is_none() {
+            return;
+        }
+        let Booked { bytes, fetches } = &mut *lock(&self.shared.space.booked);
+        *bytes -= self.bytes;
+        match self.fetched.and_then(|hash| fetches.remove_entry(&hash)) {
+            Some((_, (1, size, _))) => *bytes -= size,
+            Some((hash, (transfers, size, is_cache))) => _ = fetches.insert(hash, (transfers - 1, size, is_cache)),
+            None => {}
+        }
+    }
+}
+
+impl Store {
+    /// Books space for a transfer, and waits until cache has made way. Fails with [`io::ErrorKind::StorageFull`].
+    pub async fn book(&self, hash: ContentHash, size: u64, is_cache: bool) -> io::Result<Booking> {
+        let booking = {
+            let mut booked = lock(&self.shared.space.booked);
+            if !booked.fetches.contains_key(&hash) {
+                self.shared.book(&mut booked, size)?;
+            }
+            let (transfers, _, for_cache) = booked.fetches.entry(hash).or_insert((0, size, true));
+            (*transfers, *for_cache) = (*transfers + 1, *for_cache && is_cache);
+            Booking { shared: Arc::clone(&self.shared), bytes: 0, fetched: Some(hash) }
+        };
+        self.shared.make_way().await.map(|()| booking)
+    }
+
+    /// Whether that many bytes can be kept within the space and without touching the reserve, if cache makes way.
+    pub fn room_for(&self, bytes: u64) -> io::Result<bool> {
+        let (kept, cached) = self.shared.kept_and_cached();
+        let fits = self.shared.options.space.is_none_or(|space| kept.saturating_add(bytes) <= space);
+        Ok(fits && self.shared.room_for(bytes.saturating_sub(cached))?)
+    }
+
+    /// Whether a payload of that size is worth its place in the cache: it takes at most half of it.
+    pub fn may_cache(&self, size: u64) -> bool {
+        let (twice, (_, cached)) = (size.saturating_mul(2), self.shared.kept_and_cached());
+        twice < self.shared.space().room && self.shared.room_for(twice.saturating_add(HEADROOM).saturating_sub(cached)).unwrap_or(false)
+    }
+}
+
+impl Shared {
+    fn kept_and_cached(&self) -> (u64, u64) {
+        let usage = lock(&self.usage);
+        (usage.payload_bytes.saturating_sub(usage.cached_bytes), usage.cached_bytes)
+    }
+
+    fn book(&self, booked: &mut Booked, bytes: u64) -> io::Result<()> {
+        if self.options.space.is_some_and(|space| self.kept_and_cached().0 + booked.bytes + bytes > space) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        booked.bytes += bytes;
+        Ok(())
+    }
+
+    pub(crate) fn space(&self) -> Space {
+        let (kept, cached) = self.kept_and_cached();
+        let beyond_reserve =
+            |disk: crate::Disk| (disk.size.saturating_sub(disk.reserve), (disk.free + cached).saturating_sub(disk.reserve));
+        // If the disk does not tell, the node keeps what it has and takes no more.
+        let (size, free) = self.disk().map_or((kept, 0), beyond_reserve);
+        let given = self.options.space.unwrap_or(size);
+        Space { given, room: given.saturating_sub(kept).min(free), has_cache: lock(&self.usage).cached > 0 }
+    }
+
+    /// How many bytes of cache have to go.
+    pub(crate) fn excess(&self) -> u64 {
+        if !self.space.has_cache.load(Ordering::Relaxed) {
+            return 0;
+        }
+        let booked = lock(&self.space.booked).bytes;
+        let (kept, cached) = self.kept_and_cached();
+        let of_space = self.options.space.map_or(0, |space| (kept + cached + booked).saturating_sub(space));
+        let of_disk = self.disk().map_or(0, |disk| disk.reserve.saturating_add(HEADROOM + booked).saturating_sub(disk.free));
+        of_space.max(of_disk).min(cached)
+    }
+
+    /// Waits until the writer has removed the excess, or finds that writes pin the rest of the cache.
+    async fn make_way(&self) -> io::Result<()> {
+        let mut before = None;
+        while self.excess() > 0 && before.replace(self.kept_and_cached()) != before {
+            self.queue.ask(Request::MakeWay).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! How a commit changes which copies are kept, by the rules of [`gossip_cdn_protocol::placement::keeping`].
+//!
+//! Cache goes by the clock algorithm: a hand moves round the hashes, and spares a payload once if a client has read it.
+//! The read that fetched a payload does not count, so a client that reads everything once displaces little.
+
+use std::ops::Bound;
+
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::placement::keeping::KeepingChange;
+use redb::Error;
+
+use super::Batch;
+use crate::space::SpaceState;
+use crate::{INLINE_MAX, lock, tables};
+
+/// The hand passes at most so many payloads in a commit. In the second half of them it spares none.
+const MAX_PASSED: usize = 2048;
+
+impl Batch<'_> {
+    pub(super) fn change_keeping(&mut self, hash: ContentHash, change: KeepingChange) -> Result<(), Error> {
+        match change {
+            KeepingChange::Keep => _ = self.unmark_cache(hash)?,
+            KeepingChange::LetGo(names) => {
+                if !self.pins.is_pinned(hash) && !self.is_proposed(hash)? && self.rows.names(hash)? == Some(names) {
+                    self.mark_cache(hash)?;
+                }
+            }
+            KeepingChange::Waive => {
+                self.forget_damage(hash)?;
+                self.outcome.settled.push(hash);
+                self.claimants(hash)?.iter().try_for_each(|(key, _)| self.release(key, hash))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a payload that only readers want. A copy that is kept already stays so.
+    pub(crate) fn cached_payload(&mut self, hash: ContentHash, size: u64, inline: Option<&bytes::Bytes>) -> Result<(), Error> {
+        let was_kept = self.rows.copy(hash)?.is_some_and(|copy| copy.is_kept);
+        self.payload(hash, size, inline)?;
+        if was_kept { Ok(()) } else { self.mark_cache(hash) }
+    }
+
+    fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {
+        if let Some(copy) = self.rows.copy(hash)?.filter(|copy| copy.is_kept) {
+            self.rows.insert(tables::CACHE, &hash.0, copy.size);
+            self.outcome.usage.cached += 1;
+            self.outcome.usage.cached_bytes += copy.size;
+        }
+        Ok(())
+    }
+
+    /// A copy is no longer cache: it is kept, or about to be removed. Returns whether it was cache.
+    pub(super) fn unmark_cache(&mut self, hash: ContentHash) -> Result<bool, Error> {
+        let usage = &mut self.outcome.usage;
+        if usage.cached == 0 {
+            return Ok(false);
+        }
+        let Some(size) = self.rows.get(tables::CACHE, &hash.0)?.map(|row| row.value()) else { return Ok(false) };
+        self.rows.remove(tables::CACHE, &hash.0);
+        (usage.cached, usage.cached_bytes) = (usage.cached - 1, usage.cached_bytes.saturating_sub(size));
+        Ok(true)
+    }
+
+    /// Removes about so many bytes of cache.
+    pub(crate) fn evict(&mut self, mut bytes: u64, space: &SpaceState) -> Result<(), Error> {
+        for passed in 0..MAX_PASSED {
+            if bytes == 0 {
+                break;
+            }
+            let mut hand = lock(&space.hand);
+            let ahead = self.rows.range(tables::CACHE, (Bound::Excluded(&*hand), Bound::Unbounded))?;
+            let Some((hash, size)) = ahead.chain(self.rows.range(tables::CACHE, ..)?).next().transpose()? else { break };
+            let (hash, size) = (ContentHash(*hash.value()), size.value());
+            *hand = hash.0;
+            let is_spared = space.read.remove(&hash).is_some() && passed < MAX_PASSED / 2;
+            if !is_spared && self.pins.condemn_files(hash) {
+                self.lose(hash, size)?;
+                self.outcome.collected.push(hash);
+                self.outcome.files.extend((size > INLINE_MAX as u64).then_some(hash));
+                bytes = bytes.saturating_sub(size);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::{Persist, Record, Store as _};
+
+    use super::*;
+    use crate::fixture::{Fixture, blob, content, write};
+
+    const BYTES: &[u8] = b"bytes";
+
+    async fn name(fixture: &Fixture, number: u128) {
+        fixture.persist(&[(blob(number), &write(&Record::default(), 1, 1, content(BYTES, None)))]).await;
+    }
+
+    fn letting_go(fixture: &Fixture) -> KeepingChange {
+        KeepingChange::LetGo(fixture.store.names(ContentHash::of(BYTES)).unwrap().unwrap())
+    }
+
+    async fn change(fixture: &Fixture, change: KeepingChange) {
+        let persist = Persist { keeping: vec![(ContentHash::of(BYTES), change)], ..Persist::default() };
+        fixture.store.persist(persist).await.await.unwrap().unwrap();
+    }
+
+    fn is_kept(fixture: &Fixture) -> bool {
+        fixture.store.copy(ContentHash::of(BYTES)).unwrap().unwrap().is_kept
+    }
+
+    #[tokio::test]
+    async fn a_pin_and_a_new_name_each_keep_a_copy_that_was_about_to_be_let_go() {
+        let fixture = Fixture::new();
+        let stored = fixture.upload(BYTES).await;
+        name(&fixture, 1).await;
+        let earlier = letting_go(&fixture);
+        change(&fixture, earlier).await;
+        assert!(is_kept(&fixture), "it is pinned");
+        drop(stored);
+        name(&fixture, 2).await;
+        change(&fixture, earlier).await;
+        assert!(is_kept(&fixture), "its names have changed");
+
+        change(&fixture, letting_go(&fixture)).await;
+        let fixture = fixture.after_a_crash();
+        assert_eq!((is_kept(&fixture), fixture.store.usage().cached_bytes), (false, 5));
+        name(&fixture, 3).await;
+        assert_eq!((is_kept(&fixture), fixture.store.usage().cached_bytes), (true, 0));
+    }
+
+    #[tokio::test]
+    async fn covered_bytes_go_when_the_covering_ones_are_waived() {
+        let fixture = Fixture::new();
+        let (stored, old) = (fixture.upload(b"old").await, write(&Record::default(), 1, 1, content(b"old", None)));
+        fixture.persist(&[(blob(1), &old)]).await;
+        drop(stored);
+        fixture.persist(&[(blob(1), &write(&old, 2, 2, content(BYTES, None)))]).await;
+        let state = || (fixture.store.awaits(ContentHash::of(BYTES)).unwrap(), fixture.store.usage().payloads);
+        assert_eq!(state(), (true, 1));
+        change(&fixture, KeepingChange::Waive).await;
+        assert_eq!(state(), (false, 0));
+    }
+}

@@ -1,0 +1,99 @@
+//! Kept copies and cache on the simulated disk, by the rules of [`gossip_cdn_protocol::placement::keeping`].
+
+use gossip_cdn_protocol::item::RecordKey;
+use gossip_cdn_protocol::placement::keeping::{KeepingChange, Names, Space};
+use gossip_cdn_protocol::{ContentHash, Persist, Version};
+
+use super::{Disk, Platter, Queued};
+
+/// The space of a disk that never fills.
+const PLENTY: u64 = 3 << 30;
+
+impl Platter {
+    /// Applies what a persist says about placement. Returns the kept copies that became cache.
+    pub(super) fn change_keeping(&mut self, persist: &Persist) -> Vec<ContentHash> {
+        persist.layout.iter().for_each(|layout| self.layout.clone_from(layout));
+        let mut let_go = Vec::new();
+        for &(hash, change) in &persist.keeping {
+            match change {
+                KeepingChange::Keep => _ = self.cache.remove(&hash),
+                KeepingChange::LetGo(names) => {
+                    if self.has_row(hash)
+                        && !self.pins.contains_key(&hash)
+                        && !self.proposed.contains(&hash)
+                        && self.names(hash) == Some(names)
+                        && self.cache.insert(hash)
+                    {
+                        let_go.push(hash);
+                    }
+                }
+                KeepingChange::Waive => self.waive(hash),
+            }
+        }
+        let_go
+    }
+
+    fn waive(&mut self, hash: ContentHash) {
+        self.damaged.remove(&hash);
+        for (key, version) in self.naming(hash) {
+            let Some(retained) = self.retained.get_mut(&key) else { continue };
+            let released: Vec<Version> = retained.extract_if(.., |covered| version.dominates(covered)).collect();
+            super::hashes(&released).into_iter().for_each(|hash| self.settle(hash));
+        }
+    }
+
+    fn keys_naming(&self, hash: ContentHash) -> impl Iterator<Item = RecordKey> {
+        self.owners.get(&hash).into_iter().flat_map(|(_, keys)| keys).copied()
+    }
+
+    /// The live versions that name a payload.
+    pub(super) fn naming(&self, hash: ContentHash) -> Vec<(RecordKey, Version)> {
+        let versions = self.keys_naming(hash).flat_map(|key| self.records[&key].1.versions().iter().map(move |version| (key, version)));
+        let naming = versions.filter(|(_, version)| version.content.payload().is_some_and(|payload| payload.hash == hash));
+        naming.map(|(key, version)| (key, version.clone())).collect()
+    }
+
+    pub(super) fn names(&self, hash: ContentHash) -> Option<Names> {
+        self.keys_naming(hash).fold(None, |names, key| Some(Names::and(names, key, self.records[&key].0)))
+    }
+
+    pub(super) fn awaits(&self, hash: ContentHash) -> bool {
+        let waits = |(key, version): &(RecordKey, Version)| self.retained.get(key).into_iter().flatten().any(|old| version.dominates(old));
+        self.damaged.contains(&hash) || self.naming(hash).iter().any(waits)
+    }
+
+    pub(super) fn space(&self) -> Space {
+        let (given, cached) = (self.space.unwrap_or(PLENTY), self.cache.iter().map(|hash| self.rows[hash]).sum::<u64>());
+        let room = if self.is_short { 0 } else { given.saturating_sub(self.payload_bytes - cached) };
+        Space { given, room, has_cache: !self.cache.is_empty() }
+    }
+
+    /// Whether a payload is here with the right bytes, and is not cache.
+    pub(crate) fn keeps(&self, hash: ContentHash) -> bool {
+        !self.cache.contains(&hash) && self.is_sound(hash)
+    }
+}
+
+impl Disk {
+    /// Sets the bytes for payloads; `None` for plenty.
+    pub(crate) fn give(&self, space: Option<u64>) {
+        self.platter.borrow_mut().space = space;
+    }
+
+    /// Whether a payload of that size fits into the space.
+    pub(crate) fn fits(&self, size: u64) -> bool {
+        let platter = self.platter.borrow();
+        platter.space.is_none() || platter.space().room >= size
+    }
+
+    /// Removes all cache that neither a write nor a transfer pins.
+    pub(crate) fn evict(&self) {
+        let mut platter = self.platter.borrow_mut();
+        for hash in platter.cache.clone() {
+            let is_coming = self.queue.iter().any(|queued| matches!(queued, Queued::Row { name, .. } if *name == hash));
+            if !is_coming && !platter.pins.contains_key(&hash) {
+                platter.lose(hash);
+            }
+        }
+    }
+}

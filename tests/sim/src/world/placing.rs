@@ -1,0 +1,240 @@
+//! Worlds in which only some nodes keep each payload.
+//!
+//! 1. Whenever a kept copy becomes cache, N other disks keep the right bytes together with every live version that
+//!    names them. N is the least setting so far. It is one less for a hostile guest, but at least 1, and one less for
+//!    each copy that has rotted since the question. A disk that was put back since then voids the rule.
+//! 2. At rest every payload has N kept copies.
+//!
+//! In a **fickle** world the space of nodes changes several times a second, censuses lie, and each node hears a
+//! false space of all others. So nodes rarely agree on the keepers, and only the rule for letting go protects copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU8;
+
+use gossip_cdn_protocol::io::PeerCall;
+use gossip_cdn_protocol::item::RecordKey;
+use gossip_cdn_protocol::placement::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig};
+use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store, Version};
+use rand::RngExt;
+
+use super::{Event, Host, SECOND, World};
+use crate::client::Wish;
+use crate::transcript;
+
+/// A seed with placement has this fraction of the seconds and of the writes of another.
+const SHORTER: u64 = 3;
+/// So many blobs are there from the start.
+const EARLY: u64 = 8;
+
+/// What the world knows about placement.
+#[derive(Debug, Default)]
+pub(super) struct Placed {
+    /// The least number of copies that an operator has set.
+    least: Option<usize>,
+    is_fickle: bool,
+    /// An operator has set all copies at some time.
+    had_all: bool,
+    has_zones: bool,
+    /// When each host last asked whether it may leave.
+    asked: BTreeMap<usize, u64>,
+    /// When a copy rotted, or a whole disk was put back.
+    losses: Vec<(u64, Option<ContentHash>)>,
+    let_go: u64,
+}
+
+impl Placed {
+    pub(super) fn is_on(&self) -> bool {
+        self.least.is_some()
+    }
+
+    pub(super) fn config(&self, host: usize) -> PlacementConfig {
+        PlacementConfig { copies: None, zone: self.has_zones.then(|| format!("z{}", host % 2)), repair_rate: 16 << 20 }
+    }
+
+    pub(super) fn on_loss(&mut self, now: u64, hash: Option<ContentHash>) {
+        self.losses.push((now, hash));
+    }
+}
+
+impl World {
+    /// An operator sets the copies, 0 for all, and the seconds of `away`.
+    pub fn set_copies(&mut self, host: usize, copies: u8, away: u32) {
+        let copies = NonZeroU8::new(copies).map_or(CopyCount::All, CopyCount::Of);
+        self.placed.had_all |= copies == CopyCount::All;
+        self.placed.least = self.placed.least.into_iter().chain(copies.number()).min();
+        self.ask(host, Command::Layout(LayoutChange::Settings(Some(copies), Some(away))));
+    }
+
+    /// An operator begins or ends the draining of a host.
+    pub fn drain(&mut self, host: usize, draining: bool) {
+        self.ask(host, Command::Layout(LayoutChange::Drain(draining)));
+    }
+
+    /// Sets the bytes that a host gives to payloads.
+    pub fn give(&self, host: usize, space: u64) {
+        self.hosts[host].disk.give(Some(space));
+    }
+
+    /// The running hosts that keep the winner of a blob.
+    pub fn keeping(&self, blob: BlobId) -> Vec<usize> {
+        let hash = |host| Some(self.record(host, blob).winner()?.content.payload()?.hash);
+        (0..self.hosts.len()).filter(|host| hash(*host).is_some_and(|hash| self.hosts[*host].disk.platter().keeps(hash))).collect()
+    }
+
+    /// How many copies nodes have let go of.
+    pub fn let_go(&self) -> u64 {
+        self.placed.let_go
+    }
+
+    /// Runs a seed from its beginning to its end.
+    pub(crate) fn swarm_with_placement(&mut self) {
+        let count = self.settings.nodes.unwrap_or_else(|| self.rng.random_range(4..7) + usize::from(self.settings.owners));
+        self.settings.seconds /= SHORTER;
+        let end = self.settings.seconds.max(4) * SECOND;
+        (self.placed.is_fickle, self.placed.has_zones, self.careless) =
+            (self.rng.random(), self.rng.random_ratio(1, 4), self.rng.random_ratio(1, 4));
+        for _ in 0..count {
+            let host = self.add();
+            self.skew(host);
+        }
+        if self.settings.owners {
+            self.divide_by_dice(end);
+        }
+        // Conditional writes need a history, which takes much of the time of a seed.
+        if !self.careless && self.rng.random_ratio(1, 3) {
+            self.founds(0);
+        }
+        (0..count).for_each(|host| self.start_process(host));
+        self.set_copies_by_dice(0, 1);
+        (0..EARLY).for_each(|n| _ = self.write(0, Wish::put(None, u64::MAX - n, 1000)));
+        for _ in 0..self.settings.writes / SHORTER {
+            let at = self.rng.random_range(SECOND..end);
+            self.at(at, Event::Write);
+        }
+        self.at(2 * SECOND, Event::Stir);
+        self.at(3 * SECOND, Event::Trouble);
+        self.run_until(end);
+        self.heal();
+        // One host may stay full or drained, unless the others need it.
+        for host in usize::from(!self.placed.is_fickle && !self.settings.owners && !self.placed.had_all)..self.hosts.len() {
+            self.hosts[host].disk.give(None);
+            if self.placed.is_fickle || self.is_drained(host) {
+                self.drain(host, false);
+            }
+        }
+        self.come_to_rest(self.hosts.len());
+    }
+
+    fn is_drained(&self, host: usize) -> bool {
+        let host = &self.hosts[host];
+        let sites = host.core.iter().flat_map(|core| core.placement().sites);
+        sites.filter(|site| site.id == host.id).all(|site| site.offer.draining)
+    }
+
+    fn set_copies_by_dice(&mut self, host: usize, least: u8) {
+        let (copies, away) = (self.rng.random_range(least..4), self.rng.random_range(0..10));
+        self.set_copies(host, copies, away);
+    }
+
+    /// Does something that moves copies, and schedules the next.
+    pub(super) fn stir(&mut self) {
+        if self.healing {
+            return;
+        }
+        let next = self.now + self.rng.random_range(0..if self.placed.is_fickle { SECOND / 4 } else { SECOND });
+        self.at(next, Event::Stir);
+        let (host, other) = (self.rng.random_range(0..self.hosts.len()), self.rng.random_range(0..self.hosts.len()));
+        match self.rng.random_range(0..100) {
+            0 => self.set_copies_by_dice(host, 0),
+            1..4 if !self.settings.owners => self.rot_by_dice(host),
+            4..12 => [host, other].into_iter().for_each(|host| self.drain(host, true)),
+            12..40 if self.is_drained(host) => self.drain(host, false),
+            40..55 => self.hosts[host].disk.evict(),
+            55..70 => {
+                let missing = self.hosts[host].disk.lacks(ContentHash(self.rng.random()));
+                missing.and_then(|missing| self.ask(host, Command::Want(missing)));
+            }
+            _ => self.hosts[host].disk.give(Some(3 << self.rng.random_range(17..36))),
+        }
+    }
+
+    /// A host reads copies for a peer. That takes about as long as an fsync.
+    pub(super) fn inspect(&mut self, number: usize, call: PeerCall, mut hashes: Vec<ContentHash>) {
+        hashes.iter().for_each(|hash| self.look_at(number, *hash));
+        hashes.retain(|hash| self.hosts[number].disk.bytes(*hash).is_some());
+        let at = self.now + self.fsync(number);
+        self.at(at, Event::Input(self.hosts[number].this_life(), Box::new(Input::Inspected(call, hashes))));
+    }
+
+    /// Notes a host's question. The hostile guest sets one copy, and takes the space of all others away.
+    pub(super) fn watch_placement(&mut self, number: usize, attacks: bool, request: &mut Request) {
+        if matches!(request, Request::Leaving(_)) {
+            self.placed.asked.insert(number, self.now);
+        }
+        if let (Request::Layout(layout), true) = (request, attacks) {
+            layout.settings = Some(NetworkSettings { serial: 1 << 47, copies: CopyCount::Of(NonZeroU8::MIN), away: 0 });
+            let honest = layout.offers.iter_mut().filter(|(id, _)| !self.is_hostile(**id));
+            honest.for_each(|(_, offer)| (offer.serial, offer.space) = (offer.serial + 1, 0));
+        }
+    }
+
+    /// The hostile guest says that it keeps everything. So does every other census in a fickle world.
+    pub(super) fn boast(&mut self, number: usize, kind: Kind, attacks: bool, answer: &mut Answer) {
+        if let Answer::Keeps(keeps) = answer
+            && (attacks || kind == Kind::Keeps && self.placed.is_fickle && !self.healing && self.rng.random())
+        {
+            keeps.hashes = self.hosts[number].disk.view().claimed(None, MAX_COUNTED).into_iter().flatten().collect();
+        }
+    }
+
+    /// In a fickle world a host hears that all others have a middling space.
+    pub(super) fn distort(&self, number: usize, layout: &mut Layout) {
+        if self.placed.is_fickle && !self.healing {
+            layout.offers.remove(&self.hosts[number].id);
+            layout.offers.values_mut().for_each(|offer| (offer.space, offer.draining) = (1 << 29, false));
+        }
+    }
+
+    /// The copies on honest hosts that a setting promises.
+    fn promised(&self, copies: usize) -> usize {
+        (copies - usize::from(self.forger.is_some())).max(1)
+    }
+
+    /// Checks rule 1.
+    pub(super) fn check_letting_go(&mut self, number: usize, hash: ContentHash, naming: &[(RecordKey, Version)]) {
+        self.note(Some(number), format_args!("lets go of {}", transcript::hash(hash)));
+        self.placed.let_go += 1;
+        self.checker.on_let_go(number, naming.iter().map(|(key, version)| (key.blob, version.id())));
+        let asked = self.placed.asked.get(&number).copied().unwrap_or(self.now);
+        let lost = |what| self.placed.losses.iter().filter(|(at, lost)| *at >= asked && *lost == what).count();
+        if lost(None) > 0 || self.hosts[number].is_hostile() {
+            return;
+        }
+        let due = self.promised(self.placed.least.unwrap_or(usize::MAX)).saturating_sub(lost(Some(hash)));
+        for (key, version) in naming {
+            let is_covered = self.hosts.iter().any(|host| host.disk.record(*key).versions().iter().any(|other| other.dominates(version)));
+            let keeps = |host: &&Host| host.number != number && host.disk.platter().keeps(hash) && host.disk.record(*key).covers(version);
+            let left = self.honest().filter(keeps).count();
+            self.checker.require(is_covered || left >= due, || format!("n{number} lets go of {hash}, and leaves {left} of {due} copies"));
+        }
+    }
+
+    /// Why rule 2 does not hold yet. `here` are the payloads that some disk has.
+    pub(super) fn placement_gap(&self, running: &[&Host], here: &BTreeSet<ContentHash>) -> Option<String> {
+        self.placed.least?;
+        let states: Vec<_> = running.iter().filter_map(|host| Some(host.core.as_ref()?.placement())).collect();
+        let first = states.first()?;
+        if states.iter().any(|state| state.settings != first.settings) {
+            return Some("the settings differ".into());
+        }
+        let due = first.settings.copies.number().map_or(running.len(), |copies| self.promised(copies).min(running.len()));
+        // A copy too many may stay where a node is full, or where a guest lies.
+        let is_exact = self.forger.is_none() && first.sites.iter().all(|site| site.offer.room > 1 << 20);
+        let most = first.settings.copies.number().filter(|_| is_exact).unwrap_or(usize::MAX);
+        here.iter().find_map(|hash| {
+            let kept = running.iter().filter(|host| host.disk.platter().keeps(*hash)).count();
+            (!(due..=most).contains(&kept)).then(|| format!("{hash} has {kept} kept copies instead of {due}"))
+        })
+    }
+}
