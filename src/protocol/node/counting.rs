@@ -12,8 +12,10 @@ use crate::store::{Missing, Store, StoreFault};
 use crate::time::Now;
 use crate::wire::{Keeps, MAX_COUNTED, Request};
 
-/// How many members are asked for a client, besides the likely holders.
+/// How many members are asked besides the likely holders: for a client, and in a search.
 const MAX_ASKED: usize = 32;
+/// A node searches for a payload that it still lacks after so many reviews. Its only holder may be an unlikely one.
+const SEARCH_AFTER: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Census {
@@ -36,10 +38,13 @@ impl<S: Store> Node<S> {
     /// Begins a census for a client, or else for a review.
     pub(super) fn begin_census(&mut self, client: Option<ClientCall>, mut payloads: Vec<Missing>, out: &mut Outbox) {
         payloads.truncate(MAX_COUNTED);
-        let others = if client.is_some() { self.membership.pick_some(MAX_ASKED, &[], &mut self.rng) } else { vec![] };
+        let others = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
         let mut questions: BTreeMap<NodeId, Keeps> = BTreeMap::new();
         for Missing { hash, size, .. } in &payloads {
-            for peer in self.likely_holders(*hash, *size).iter().flatten().chain(&others) {
+            let is_overdue = self.placing.agenda.reviews(*hash) >= Some(SEARCH_AFTER) && !self.transfers.wants(*hash);
+            let is_wide = client.is_some() || is_overdue && self.keeps(*hash) == Ok(false);
+            let others = others.iter().filter(|peer| is_wide && self.membership.has_met(**peer));
+            for peer in self.likely_holders(*hash, *size).iter().flatten().chain(others) {
                 questions.entry(*peer).or_default().hashes.insert(*hash);
             }
         }

@@ -270,6 +270,8 @@ impl Checker {
             // A node whose disk was put back may have heard of the version again, and wait for the bytes.
             self.had(*number, blob, id)
                 || match record.version(id) {
+                    // A copy of the disk has written a version of the same name, which covers this one.
+                    Some(version) if self.memory.has_twin(blob, id) && version.content.payload() != written.payload.as_ref() => true,
                     Some(version) => version.content.payload().is_none_or(|payload| disk.bytes(payload.hash).is_some()),
                     None => self.holds(blob, record, id),
                 }
