@@ -43,17 +43,19 @@ fn kept_at(world: &World, host: usize) -> u64 {
 #[test]
 fn others_take_over_from_a_node_only_after_its_time_and_give_back_when_it_returns_after_weeks() {
     let mut world = filled(network(5, 3));
-    let had = kept_at(&world, 4);
+    let (had, at_origin) = (kept_at(&world, 4), kept_at(&world, 0));
     world.crash(4, Unsynced::KeepAll);
     world.reset_report();
     world.run_for(seconds(50));
     assert_eq!((copies(&world), world.report().payload_received), ((2, 3), 0));
     world.run_for(seconds(40));
     assert_eq!(copies(&world), (3, 3));
+    // The origin finds its part in its cache.
+    let fetched = had - (kept_at(&world, 0) - at_origin);
     world.leap(30 * 86_400_000);
     world.start(4);
     world.run_for(seconds(20));
-    assert_eq!((copies(&world), kept_at(&world, 4), world.report().payload_received), ((3, 3), had, had * 1000));
+    assert_eq!((copies(&world), kept_at(&world, 4), world.report().payload_received), ((3, 3), had, fetched * 1000));
 }
 
 #[test]
