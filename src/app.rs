@@ -9,6 +9,7 @@
 
 mod demo;
 mod open_files;
+mod vault;
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -261,6 +262,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (handle, inbox) = driver::channel(store.clone());
     let (transfers, courier) = Transfers::new(store.clone(), config.cluster.clone());
     let arbiters = [Arbiter::new(), Arbiter::new()];
+    vault::attach(config.vault.as_ref(), &store, &arbiters[0].handle()).await?;
     spawn_on(&arbiters[0].handle(), move || courier.run());
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());

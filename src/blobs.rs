@@ -81,6 +81,8 @@ pub enum BlobFault {
     NoRoom,
     /// No holder of the payload could be reached.
     NoHolder,
+    /// The payload is only in the object store, which fails.
+    VaultAway,
     /// The write was not done.
     Write(WriteFault),
     /// This node is stopping.

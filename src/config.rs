@@ -10,6 +10,7 @@ mod hosts;
 mod lan;
 mod size;
 mod span;
+mod vault;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -30,6 +31,7 @@ use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
 use serde::{Deserialize, Deserializer};
 
+pub use self::vault::VaultConfig;
 use crate::acme::{self, AcmeSettings};
 use crate::http::{
     self, Audience,
@@ -197,6 +199,10 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE")]
     #[serde(deserialize_with = "as_flag")]
     space: Option<Size>,
+    /// Keep large blobs in an object store, as s3://BUCKET/PREFIX; the disk becomes its cache. The AWS_ variables give
+    /// endpoint, region and credentials
+    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS")]
+    payloads: Option<String>,
     /// Nodes of one zone may fail together, so the copies of a blob go to different zones [default: a zone of its own]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE")]
     #[serde(deserialize_with = "as_flag")]
@@ -313,6 +319,8 @@ pub struct NodeConfig {
     pub reserve: Reserve,
     /// Most bytes of payloads; if `None`, only the reserve limits them.
     pub space: Option<u64>,
+    /// The object store behind the disk.
+    pub vault: Option<VaultConfig>,
     /// How the node takes part in placement.
     pub placement: PlacementConfig,
     /// How often the scrub runs, and how fast.
@@ -340,7 +348,10 @@ impl NodeConfig {
         let file = flags.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let closed = flags.closed || file.closed;
         let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| invitation(given));
-        let bootstrap = bootstraps(&flags, by_hand, &file)?;
+        let vault = flags.payloads.as_deref().or(file.payloads.as_deref()).map(VaultConfig::new).transpose()?;
+        // The key of an object store must not give rights at this node.
+        let own = |value: Option<String>, name| value.filter(|_| vault.is_none() || by_hand(name));
+        let bootstrap = bootstraps(&flags, &by_hand, &file)?;
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
@@ -380,7 +391,7 @@ impl NodeConfig {
             sites,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
             write_token: flags.write_token.or(file.write_token).as_deref().map(read_token).transpose()?,
-            key_pair: key_pair(flags.s3_key.or(file.s3_key), flags.s3_secret.or(file.s3_secret))?,
+            key_pair: key_pair(own(flags.s3_key, "s3_key").or(file.s3_key), own(flags.s3_secret, "s3_secret").or(file.s3_secret))?,
             bucket: flags.s3_bucket.or(file.s3_bucket).filter(|name| !name.is_empty()),
             audience: audience(flags.private || file.private, flags.open_clients || file.open_clients)?,
             plain_tokens: flags.plain_tokens || file.plain_tokens,
@@ -393,6 +404,7 @@ impl NodeConfig {
             },
             reserve: flags.reserve.or(file.reserve).map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
             space: flags.space.or(file.space).map(|size| size.0),
+            vault,
             placement: PlacementConfig {
                 copies: flags.copies.or(file.copies).or(Some(CopyCount::USUAL)),
                 zone: flags.zone.or(file.zone),

@@ -16,6 +16,7 @@
 //! | [`http`] | the API for browsers and clients |
 //! | [`s3`] | the API for S3 clients |
 //! | [`gossip`] | the API for other nodes |
+//! | `vault` | an S3 bucket behind the disk (`--payloads`), with the feature `object-store` |
 //! | [`acme`] | gets and renews the certificate for clients |
 //! | `src/web` | the page's modules, style and picture, embedded in node and bootstrap node |
 //! | `gossip_cdn_shell` (`src/shell`) | what node and bootstrap node share |
@@ -64,5 +65,7 @@ pub mod gossip;
 pub mod http;
 pub mod peers;
 pub mod s3;
+#[cfg(feature = "object-store")]
+pub mod vault;
 
 pub use gossip_cdn_shell::clock;

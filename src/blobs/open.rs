@@ -122,10 +122,14 @@ impl Wanted {
         if reading.size() != self.missing.size || from >= reading.size() {
             return Ok(true);
         }
-        let reading = reading.clone();
+        let (reading, is_from_vault) = (reading.clone(), reading.is_from_vault());
         match spawn_blocking(move || reading.read(from, 1)).await.unwrap_or(Err(ReadFault::Damaged)) {
             Ok(_) => Ok(true),
             Err(ReadFault::Damaged) => Ok(false),
+            Err(ReadFault::Local(error)) if is_from_vault => {
+                tracing::debug!(%error, "the object store did not send a payload");
+                Err(BlobFault::VaultAway)
+            }
             Err(ReadFault::Local(error)) => Err(StoreFault(error.to_string()).into()),
         }
     }

@@ -91,7 +91,9 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
         findings.push(version(status.as_ref()));
         findings.push(disk(status.as_ref()));
         findings.push(damage(status.as_ref()));
-        findings.push(copies(&client.json("/-/placement").await.unwrap_or_default()));
+        let placement: Value = client.json("/-/placement").await.unwrap_or_default();
+        findings.push(copies(&placement));
+        findings.extend(object_store(&placement["object_store"]));
         let known = client.json::<Value>("/members").await;
         findings.push(members(status.as_ref(), known.as_ref()));
         findings.push(history(status.as_ref(), known.as_ref()));
@@ -230,6 +232,16 @@ fn copies(placement: &Value) -> Finding {
     } else {
         Finding::fine("copies", detail)
     }
+}
+
+fn object_store(shown: &Value) -> Option<Finding> {
+    let [there, cached, unsent] = ["bytes", "cached_bytes", "unsent_bytes"].map(|name| bytes(shown[name].as_u64().unwrap_or(0)));
+    let detail = format!("has {there}, of which {cached} are on the disk too; {unsent} wait to be sent");
+    let remedy = "the node's log says why; the node keeps trying, and takes uploads while its disk has room";
+    Some(match shown["failing"].as_bool()? {
+        true => Finding::fault("payloads", format!("the object store fails; it {detail}"), remedy),
+        false => Finding::fine("payloads", format!("the object store {detail}")),
+    })
 }
 
 fn disk(status: Result<&Value, &CommandFault>) -> Finding {

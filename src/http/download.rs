@@ -279,7 +279,8 @@ pub(super) fn is_set(value: &str) -> bool {
     !matches!(value, "0" | "false" | "no")
 }
 
-/// Opens the payload of a version, of which the store has `here`. Reads it at its holders if this node has no room.
+/// Opens the payload of a version, of which the store has `here`. Reads it at its holders if this node has no room,
+/// or its object store fails.
 pub(crate) async fn open(
     request: &HttpRequest,
     context: &Context,
@@ -308,6 +309,11 @@ pub(crate) async fn open(
     }
     match context.blobs.open(blob, payload, here, from).await {
         Err(blobs::BlobFault::NoRoom) => {}
+        Err(blobs::BlobFault::VaultAway) => {
+            let (mut holders, me) = (context.driver.holders(blob).await?.ok_or(Fault::VaultAway)?.holders, context.store.identity().id);
+            holders.retain(|holder| holder.id != me);
+            return pass_on(holders).await.or(Err(Fault::VaultAway));
+        }
         opened => return Ok(opened?),
     }
     pass_on(context.driver.holders(blob).await?.filter(|found| found.version == version).ok_or(Fault::NoRoom)?.holders).await

@@ -94,6 +94,8 @@ pub enum Fault {
     NoRoom,
     /// No holder of the payload could be reached.
     NoHolder,
+    /// The payload is only in the object store, which fails.
+    VaultAway,
     /// The client may not do that.
     Denied(Denial),
     /// A token was not issued, revoked or charged.
@@ -272,6 +274,7 @@ impl Fault {
                 60,
             ),
             Self::NoHolder => unavailable("no-holder", "This node does not have the payload yet and cannot reach a node that has it.", 2),
+            Self::VaultAway => unavailable("object-store", "The payload is in this node's object store, which fails; try again later.", 5),
             Self::Denied(denial) => of_denial(denial),
             Self::Ledger(fault) => of_ledger(fault),
             Self::OpenNetwork => Problem::new(
@@ -496,6 +499,7 @@ impl From<blobs::BlobFault> for Fault {
             blobs::BlobFault::DiskFull => Self::DiskFull,
             blobs::BlobFault::TooManyUploads => Self::TooManyUploads,
             blobs::BlobFault::NoRoom => Self::NoRoom,
+            blobs::BlobFault::VaultAway => Self::VaultAway,
             blobs::BlobFault::NoHolder => Self::NoHolder,
             blobs::BlobFault::Write(fault) => fault.into(),
             blobs::BlobFault::Stopped => Self::Stopped,

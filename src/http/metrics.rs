@@ -56,6 +56,8 @@ fn gauges(registry: &mut Registry, context: &Context, status: &Status, placement
         ("payload_bytes", "Bytes of the payloads here", usage.payload_bytes),
         ("cache_bytes", "Bytes of the payloads here that are cache", usage.cached_bytes),
         ("space_bytes", "Bytes that this node gives to payloads", context.store.space().given),
+        ("object_store_unsent_bytes", "Bytes that wait to be sent to the object store", usage.vault.unwrap_or_default().unsent_bytes),
+        ("object_store_failing", "Whether requests to the object store fail", context.store.vault_fault().is_some().into()),
         ("payloads_short", "Payloads of this node with too few copies on live nodes", placement.short as u64),
         ("payloads_open", "Payloads that this node will fetch, let go of or count again", placement.open as u64),
         ("payloads_damaged", "Payloads that are missing because their copy here was damaged", usage.damaged),

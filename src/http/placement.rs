@@ -41,6 +41,23 @@ struct PlacementShown {
     copies_elsewhere: usize,
     /// The nodes that keep payloads; none while `copies` is `all`.
     nodes: Vec<SiteShown>,
+    /// The object store of this node, if it has one.
+    object_store: Option<VaultShown>,
+}
+
+/// What a node has in its object store.
+#[derive(Debug, Serialize, ToSchema)]
+struct VaultShown {
+    /// Bytes of the payloads there.
+    bytes: u64,
+    /// Those of them that are on the disk too.
+    cached_bytes: u64,
+    /// Bytes that wait on the disk to be sent.
+    unsent_bytes: u64,
+    /// Objects that wait to be deleted.
+    undeleted: u64,
+    /// Whether requests to it fail. Only the node's log says why, because the reason may quote an access key.
+    failing: bool,
 }
 
 /// What a node gives.
@@ -135,6 +152,13 @@ fn shown(node: &Node<Store>) -> PlacementShown {
         sweeping: is_sweeping,
         draining: sites.iter().any(|site| site.id == node.id() && !site.offer.gives()),
         copies_elsewhere: (1..=u8::MAX.into()).take_while(|copies| suffice(others(), *copies)).count(),
+        object_store: usage.vault.map(|vault| VaultShown {
+            bytes: vault.bytes,
+            cached_bytes: vault.spare_bytes,
+            unsent_bytes: vault.unsent_bytes,
+            undeleted: vault.doomed,
+            failing: store.vault_fault().is_some(),
+        }),
         nodes: sites.iter().filter_map(|site| site_shown(node, site)).collect(),
     }
 }

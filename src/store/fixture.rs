@@ -40,7 +40,11 @@ impl Fixture {
     }
 
     pub(super) fn at(dir: TempDir) -> Result<Self, OpenError> {
-        let (store, writer) = Store::open(dir.path(), options())?;
+        Self::with(dir, options())
+    }
+
+    pub(super) fn with(dir: TempDir, options: Options) -> Result<Self, OpenError> {
+        let (store, writer) = Store::open(dir.path(), options)?;
         Ok(Self { store, writer: Some(start(writer)), dir: Some(dir) })
     }
 

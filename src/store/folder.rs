@@ -320,6 +320,11 @@ impl Folder {
         remove(&self.outboard(hash))
     }
 
+    /// Removes the file of a vaulted payload. Its tree stays.
+    pub(super) fn shed(&self, hash: ContentHash) -> io::Result<()> {
+        remove(&self.payload(hash))
+    }
+
     /// Removes the payload files for which `known` returns false.
     pub(super) fn sweep<E: From<io::Error>>(&self, known: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for shelf in fs::read_dir(self.dir.join("payloads"))? {

@@ -26,6 +26,7 @@
 //! | `incoming` | large payloads on their way from peers; `arrivals`: which of their bytes are here; `arriving`: their readers |
 //! | `payloads` | reads payloads; `tree`: their hash trees; `pins`: payloads that must not be collected; `hot`: a memory cache of files that are read often; `verified`: payloads that were checked since the start; `damage`: copies that failed the check |
 //! | `space`, `copies` | the bytes that the node gives, and its cache; what placement reads |
+//! | `vault` | an object store behind the disk; `porter`: sends, recalls and deletes; `object`: reads |
 //! | `history` | messages: what is kept, decided and delivered |
 //! | `list`, `objects` | pages of blobs, and of the keys in a bucket |
 //! | `scrub` | reads and checks everything at intervals; `inspection`: checks one payload |
@@ -50,6 +51,7 @@ mod scrub;
 mod space;
 mod tables;
 mod upload;
+mod vault;
 mod view;
 mod writer;
 
@@ -59,7 +61,7 @@ use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::admission::{Credentials, Entry, Papers};
@@ -97,6 +99,7 @@ pub use payloads::{FirstReading, PayloadReader, PutFault, ReadFault};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
 pub use space::Booking;
 pub use upload::{Stored, Upload};
+pub use vault::{Porter, Vault, VaultFault, VaultUsage};
 pub use writer::Writer;
 pub use writer::queue::{Reply, Room};
 
@@ -224,6 +227,16 @@ pub struct Usage {
     /// For each guest, the bytes of the live versions whose GUIDs name it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<OwnerId, u64>,
+    /// What is in the vault, if the folder has one. Those payloads count as here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vault: Option<VaultUsage>,
+}
+
+impl Usage {
+    /// Whether anything can make way: cache, or spare files.
+    fn can_make_way(&self) -> bool {
+        self.cached > 0 || self.vault.is_some_and(|vault| vault.spare_bytes > 0)
+    }
 }
 
 /// The disk that the folder is on.
@@ -258,6 +271,7 @@ struct Shared {
     counted: Mutex<Option<Summary>>,
     hot: Hot,
     space: space::SpaceState,
+    vault: OnceLock<Arc<vault::VaultLink>>,
     /// Bytes that the journal has and the tables do not.
     unsettled: AtomicU64,
     /// Whether a background thread is putting some of them into the tables.
@@ -482,6 +496,11 @@ impl Moment {
             return Ok(Some(PayloadReader::Inline(bytes)));
         }
         let reader = payloads::open(&shared, Some(view).filter(|_| !noted.contains_key(&hash)), hash)?;
+        if let Some(PayloadReader::Unread(reading)) = &reader
+            && let Some(object) = reading.object()
+        {
+            object.recall();
+        }
         Ok(reader.inspect(|_| shared.space.on_read(hash)).map(|reader| shared.hot.keep(hash, reader)))
     }
 }

@@ -83,6 +83,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),
         space: Default::default(),
+        vault: Default::default(),
         commits: 0.into(),
         lives: 0.into(),
         identity: Mutex::new(identity.clone()),
@@ -300,7 +301,13 @@ fn unowned(rows: &View) -> Result<Vec<ContentHash>, Error> {
 /// Removes files that nothing needs, and finds those of payloads that are on their way.
 fn sweep(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
-    shared.folder.sweep(|hash| view.has(tables::PAYLOADS, &hash.0))?;
+    let has_vault = lock(&shared.usage).vault.is_some();
+    shared.folder.sweep(|hash| {
+        if has_vault && view.has(tables::VAULTED, &hash.0)? && !view.has(tables::SPARE, &hash.0)? {
+            shared.folder.shed(hash)?;
+        }
+        view.has(tables::PAYLOADS, &hash.0)
+    })?;
     shared.arrivals.go_on_with(shared.folder.partials(|hash| view.has(tables::MISSING, &hash.0))?);
     Ok(())
 }

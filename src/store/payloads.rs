@@ -10,6 +10,7 @@
 
 pub(super) mod damage;
 pub(super) mod hot;
+pub(super) mod medium;
 pub(super) mod pins;
 pub(super) mod tree;
 pub(super) mod verified;
@@ -17,16 +18,18 @@ pub(super) mod verified;
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Weak};
 
+use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, StoreFault};
 use redb::Error;
 
+use super::vault::object::VaultObject;
 use super::view::View;
 use super::{Shared, Store, reading, tables};
 use damage::Evidence;
+use medium::Medium;
 use tree::{GROUP, TREELESS_MAX, Tree};
 use verified::Groups;
 
@@ -42,7 +45,7 @@ pub enum PayloadReader {
         /// Its length in bytes.
         size: u64,
     },
-    /// Its file, of which some groups have not been read since the start.
+    /// Its file, of which some groups have not been read since the start, or its object in the vault.
     Unread(FirstReading),
 }
 
@@ -75,7 +78,7 @@ pub struct FirstReading {
     shared: Weak<Shared>,
     hash: ContentHash,
     size: u64,
-    file: Arc<File>,
+    medium: Medium,
     /// `None` if the payload is so short that it has no tree. Then it is checked whole.
     tree: Option<Arc<File>>,
     pub(super) groups: Arc<Groups>,
@@ -88,21 +91,33 @@ impl std::fmt::Debug for FirstReading {
 }
 
 impl FirstReading {
-    /// Begins to read the file of a payload, with the tree beside it. Returns `None` and notes the damage if one of
+    /// Begins to read the file or object of a payload, with its tree. Returns `None` and notes the damage if one of
     /// them is gone or the file has another length.
-    pub(super) fn of(shared: &Arc<Shared>, hash: ContentHash, size: u64, file: Arc<File>) -> io::Result<Option<Self>> {
+    pub(super) fn of(shared: &Arc<Shared>, hash: ContentHash, size: u64, medium: Medium) -> io::Result<Option<Self>> {
         let has_tree = size > TREELESS_MAX as u64;
         let tree = match has_tree.then(|| File::open(shared.folder.outboard(hash))).transpose() {
             Ok(tree) => tree.map(Arc::new),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        if has_tree != tree.is_some() || file.metadata().is_ok_and(|metadata| metadata.len() != size) {
-            shared.note_damage(hash, Evidence::File(file));
+        if has_tree != tree.is_some()
+            || matches!(&medium, Medium::File(file) if file.metadata().is_ok_and(|metadata| metadata.len() != size))
+        {
+            shared.note_damage(hash, medium.evidence());
             return Ok(None);
         }
         let groups = shared.verified.groups(hash, size);
-        Ok(Some(Self { shared: Arc::downgrade(shared), hash, size, file, tree, groups }))
+        Ok(Some(Self { shared: Arc::downgrade(shared), hash, size, medium, tree, groups }))
+    }
+
+    /// The object that it reads, if it reads from the vault.
+    pub(crate) fn object(&self) -> Option<&VaultObject> {
+        if let Medium::Object(object) = &self.medium { Some(object) } else { None }
+    }
+
+    /// Whether it reads from the vault. Then it checks the bytes of every read.
+    pub fn is_from_vault(&self) -> bool {
+        self.object().is_some()
     }
 
     /// Length of the payload in bytes.
@@ -117,22 +132,23 @@ impl FirstReading {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a range of the payload").into());
         }
         let mut groups = offset / GROUP as u64..end.div_ceil(GROUP as u64);
-        let is_known = self.groups.have(groups.clone());
+        let is_known = !self.is_from_vault() && self.groups.have(groups.clone());
         if self.tree.is_none() && !is_known {
             groups = 0..self.size.div_ceil(GROUP as u64);
         }
         let from = groups.start * GROUP as u64;
         let to = (groups.end * GROUP as u64).min(self.size);
         let mut bytes = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
-        let read = self.file.read_exact_at(&mut bytes, from).and_then(|()| if is_known { Ok(()) } else { self.check(from, &bytes) });
+        let read = self.medium.read_exact_at(from, &mut bytes).and_then(|()| if is_known { Ok(()) } else { self.check(from, &bytes) });
         if let Err(error) = read {
             let is_damaged = is_damage(&error);
             if let Some(shared) = self.shared.upgrade().filter(|_| is_damaged) {
-                shared.note_damage(self.hash, Evidence::File(Arc::clone(&self.file)));
+                shared.note_damage(self.hash, self.medium.evidence());
             }
             return Err(if is_damaged { ReadFault::Damaged } else { error.into() });
         }
-        if self.groups.add(groups)
+        if !self.is_from_vault()
+            && self.groups.add(groups)
             && let Some(shared) = self.shared.upgrade()
         {
             shared.verified.add(self.hash);
@@ -194,11 +210,15 @@ pub(super) fn open(shared: &Arc<Shared>, mut moment: Option<View>, hash: Content
             Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
             Some(PayloadPlace::File(size)) => size,
         };
+        let unread = |medium| FirstReading::of(shared, hash, size, medium).map(|reading| reading.map(PayloadReader::Unread));
         let opened = match File::open(shared.folder.payload(hash)) {
             Ok(file) if shared.verified.is_whole(hash) => Ok(Some(PayloadReader::File { file: Arc::new(file), size })),
-            Ok(file) => FirstReading::of(shared, hash, size, Arc::new(file)).map(|reading| reading.map(PayloadReader::Unread)),
-            // The payload was collected between the look-up and the opening: look again.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Ok(file) => unread(Medium::File(Arc::new(file))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => match shared.object(hash, size)? {
+                Some(object) => unread(Medium::Object(object)),
+                // The payload was collected between the look-up and the opening: look again.
+                None => continue,
+            },
             Err(error) => Err(error),
         };
         return opened.map_err(|error| StoreFault(format!("cannot open the file of payload {hash}: {error}")));
@@ -247,20 +267,21 @@ impl Store {
         if range.is_empty() {
             return Ok(true);
         }
-        let (file, size) = match payload {
+        let (medium, size) = match payload {
             PayloadReader::Inline(bytes) => return tree::encode_whole(hash, &bytes, &range, sink).map(|()| true),
-            PayloadReader::File { file, size } | PayloadReader::Unread(FirstReading { file, size, .. }) => (file, size),
+            PayloadReader::File { file, size } => (Medium::File(file), size),
+            PayloadReader::Unread(FirstReading { medium, size, .. }) => (medium, size),
         };
         let encoded = if size > TREELESS_MAX as u64 {
             let outboard = File::open(self.shared.folder.outboard(hash))?;
-            Tree { hash, size, outboard: &outboard }.encode(&*file, &range, sink).map_err(io::Error::from)
+            Tree { hash, size, outboard: &outboard }.encode(&medium, &range, sink).map_err(io::Error::from)
         } else {
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            file.read_exact_at(&mut bytes, 0).and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
+            medium.read_exact_at(0, &mut bytes).and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
         };
         // If the reader of the sink is gone, the error is of another kind.
         if encoded.as_ref().is_err_and(is_damage) {
-            self.shared.note_damage(hash, Evidence::File(file));
+            self.shared.note_damage(hash, medium.evidence());
         }
         encoded.map(|()| true)
     }
@@ -268,6 +289,8 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt;
+
     use gossip_cdn_protocol::{Record, Store as _};
 
     use super::super::DamageCounts;

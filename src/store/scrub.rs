@@ -7,7 +7,7 @@
 //! 4. A payload that it finds damaged is missing from then on, and is fetched from another node, like one that a reader
 //!    finds (`store/payloads.rs`).
 
-mod inspection;
+pub(crate) mod inspection;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};

@@ -3,6 +3,7 @@
 //! 1. Uploads and transfers book their bytes before they write them. Kept and booked bytes never exceed the space.
 //! 2. Cache counts as room: the writer removes it before booked bytes are written ([`crate::writer::commit`]).
 //! 3. Cache also leaves [`HEADROOM`] of the disk free, so that it never keeps records out.
+//! 4. The spare files of [vaulted](crate::vault) payloads make way like cache, and after it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +33,7 @@ struct Booked {
 /// What the store remembers about its space. None of it is on disk.
 pub(crate) struct SpaceState {
     booked: Mutex<Booked>,
-    /// Whether any copy is cache. If none is, readers leave no trace.
+    /// Whether any copy is cache, or any file spare. If none is, readers leave no trace.
     pub(crate) has_cache: AtomicBool,
     /// Payloads that clients have read since the hand passed them.
     pub(crate) read: Cache<ContentHash, ()>,
@@ -129,9 +130,11 @@ impl Store {
 }
 
 impl Shared {
+    /// The bytes of payloads on the disk: those that must stay, and those that can make way.
     fn kept_and_cached(&self) -> (u64, u64) {
         let usage = lock(&self.usage);
-        (usage.payload_bytes.saturating_sub(usage.cached_bytes), usage.cached_bytes)
+        let vault = usage.vault.unwrap_or_default();
+        (usage.payload_bytes.saturating_sub(usage.cached_bytes + vault.bytes), usage.cached_bytes + vault.spare_bytes)
     }
 
     fn book(&self, booked: &mut Booked, bytes: u64) -> io::Result<()> {
@@ -149,7 +152,9 @@ impl Shared {
         // If the disk does not tell, the node keeps what it has and takes no more.
         let (size, free) = self.disk().map_or((kept, 0), beyond_reserve);
         let given = self.options.space.unwrap_or(size);
-        Space { given, room: given.saturating_sub(kept).min(free), has_cache: lock(&self.usage).cached > 0 }
+        let room = given.saturating_sub(kept).min(free);
+        let given = if given > 0 && self.vault.get().is_some() { crate::vault::ENDLESS } else { given };
+        Space { given, room, has_cache: lock(&self.usage).cached > 0 }
     }
 
     /// How many bytes of cache have to go.

@@ -15,6 +15,8 @@ use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
 use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
 use uuid::Uuid;
 
+use crate::vault::ObjectName;
+
 /// A [`RecordKey`]: 8 bytes of hash, 16 of GUID.
 pub(super) type KeyBytes = [u8; 24];
 /// A stamp of 8 bytes and a GUID of 16.
@@ -122,6 +124,14 @@ tables! {
     25 PROPOSED: &[u8; 73] => (), "proposed_v1";
     /// The payloads here that are cache, with their size. All others are kept.
     26 CACHE: &[u8; 32] => u64, "cache_v1";
+    /// Kept payloads that wait to be sent to the vault, with the serial of their object.
+    27 UNSENT: &[u8; 32] => u64, "unsent_v1";
+    /// Kept payloads that the vault has, with the serial of their object.
+    28 VAULTED: &[u8; 32] => u64, "vaulted_v1";
+    /// Vaulted payloads that have a file too, with their size.
+    29 SPARE: &[u8; 32] => u64, "spare_v1";
+    /// Objects that wait to be deleted from the vault: hash and serial.
+    30 DOOMED: &[u8; 40] => (), "doomed_v1";
 }
 
 fn put_into<K: Key, V: Value>(
@@ -236,6 +246,17 @@ pub(super) fn subject_bytes(Subject { history, blob, request }: Subject) -> Vec<
 /// The least and the greatest key of a proposed payload.
 pub(super) fn proposals_of(hash: ContentHash) -> ([u8; 73], [u8; 73]) {
     (join(&hash.0, &[0; 41]), join(&hash.0, &[u8::MAX; 41]))
+}
+
+/// The key of a doomed object.
+pub(super) fn doomed_bytes(name: ObjectName) -> [u8; 40] {
+    join(&name.hash.0, &name.serial.to_be_bytes())
+}
+
+/// The doomed object of that key.
+pub(super) fn doomed_name(bytes: &[u8; 40]) -> ObjectName {
+    let (hash, serial) = halves::<32, 8>(bytes);
+    ObjectName { hash: ContentHash(hash), serial: u64::from_be_bytes(serial) }
 }
 
 /// Decodes a value that is stored as JSON.

@@ -77,14 +77,15 @@ impl Writer {
     fn write(&mut self, batch: Vec<Request>) {
         let (released, noted) = (self.shared.pins.take_released(), self.shared.damages.noted());
         let weight = batch.iter().map(Request::weight).sum();
-        let cached = super::lock(&self.shared.usage).cached;
+        let cache = |usage: &super::Usage| (usage.cached, usage.vault.map(|vault| vault.spare_bytes));
+        let cached = cache(&super::lock(&self.shared.usage));
         let outcome = self.committer.write(batch, released, &noted);
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: a fault would spare
         // the condemned payloads, and they could be stored again before they are unlinked.
         self.shared.queue.tell(weight);
         outcome.iter().for_each(|outcome| unlink(&self.shared, outcome));
-        // Copies that were let go may lie beyond the space.
-        if outcome.is_some_and(|outcome| outcome.usage.cached != cached) && self.shared.excess() > 0 {
+        // Copies that were let go or vaulted may lie beyond the space.
+        if outcome.is_some_and(|outcome| cache(&outcome.usage) != cached) && self.shared.excess() > 0 {
             self.shared.queue.wake();
         }
     }

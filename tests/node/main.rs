@@ -53,4 +53,6 @@ mod transfers;
 mod upload_answers;
 mod upload_names;
 mod uploads;
+#[cfg(feature = "object-store")]
+mod vault;
 mod writers;

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use gossip_cdn_protocol::ContentHash;
 
 use crate::lock;
+use crate::vault::ObjectName;
 
 /// What was found to be damaged.
 #[derive(Debug, Clone)]
@@ -27,6 +28,8 @@ pub(crate) enum Evidence {
     File(Arc<File>),
     /// The file is missing.
     NoFile,
+    /// This object of the vault, or its tree.
+    Object(ObjectName),
 }
 
 impl Evidence {
@@ -42,7 +45,7 @@ impl Evidence {
                 let found = file.metadata()?;
                 (found.dev(), found.ino()) == (named.dev(), named.ino())
             }
-            (Self::NoFile | Self::Inline, Some(_)) => false,
+            (Self::NoFile | Self::Inline, Some(_)) | (Self::Object(_), _) => false,
             (Self::File(_) | Self::NoFile | Self::Inline, None) => true,
         })
     }

@@ -6,11 +6,13 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use bao_tree::io::sync::ReadAt as _;
 use gossip_cdn_protocol::{ContentHash, StoreFault};
 use redb::Error;
 use serde::{Deserialize, Serialize};
 
 use crate::payloads::damage::Evidence;
+use crate::payloads::medium::Medium;
 use crate::payloads::verified::Groups;
 use crate::payloads::{self, FirstReading, PayloadReader, ReadFault};
 use crate::tables::rows;
@@ -55,7 +57,7 @@ pub enum Inspection {
 
 /// Checks a large payload in steps.
 pub struct Steps {
-    reading: FirstReading,
+    pub(crate) reading: FirstReading,
     offset: u64,
 }
 
@@ -94,12 +96,25 @@ impl Store {
                 return Ok(Inspection::Damaged);
             }
             Some(PayloadReader::Unread(reading)) => reading,
-            Some(PayloadReader::File { file, size }) => match FirstReading::of(shared, hash, size, file) {
+            Some(PayloadReader::File { file, size }) => match FirstReading::of(shared, hash, size, Medium::File(file)) {
                 Ok(Some(reading)) => reading,
                 Ok(None) => return Ok(Inspection::Damaged),
                 Err(error) => return Err(StoreFault(format!("cannot open the file of payload {hash}: {error}"))),
             },
         };
+        // A spare file may go at any time, so it counts only if its object is there too.
+        if !reading.is_from_vault()
+            && let Some(object) = shared.object(hash, reading.size())?
+        {
+            match object.read_at(reading.size() - 1, &mut [0]) {
+                Ok(_) => {}
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                    shared.note_damage(hash, Evidence::Object(object.name));
+                    return Ok(Inspection::Damaged);
+                }
+                Err(error) => return Err(StoreFault(format!("cannot read the object of payload {hash}: {error}"))),
+            }
+        }
         reading.groups = Arc::new(Groups::new(reading.size()));
         Ok(Inspection::Begun(Steps { reading, offset: 0 }))
     }

@@ -129,6 +129,7 @@ pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
         payload_bytes: known.payload_bytes,
         cached: known.cached,
         cached_bytes: known.cached_bytes,
+        vault: known.vault,
         ..Usage::default()
     };
     let (pins, mut from) = (Pins::default(), Some([0; 24]));

@@ -11,6 +11,7 @@
 //! 6. The counters match the tables after every commit.
 
 mod keeping;
+mod vaulting;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,8 @@ pub(crate) struct Batch<'pins> {
     history: Option<Changing>,
     /// Payloads that may have lost their last claim.
     candidates: BTreeSet<ContentHash>,
+    /// Payloads that may have to go to the vault.
+    newly_kept: Vec<ContentHash>,
     outcome: Outcome,
 }
 
@@ -64,6 +67,8 @@ pub(crate) struct Outcome {
     pub(crate) collected: Vec<ContentHash>,
     /// Collected payloads that have files.
     pub(crate) files: Vec<ContentHash>,
+    /// Vaulted payloads that lose only their file. They are among the collected ones.
+    pub(crate) shed: Vec<ContentHash>,
     /// Copies that turned out to be damaged.
     pub(crate) damaged: Vec<Damaged>,
     /// How many damaged payloads were replaced.
@@ -74,7 +79,15 @@ impl<'pins> Batch<'pins> {
     /// Begins a commit. The payloads in `released` may have lost their last claim.
     pub(crate) fn new(rows: Changes, pins: &'pins Pins, usage: Usage, released: BTreeSet<ContentHash>) -> Self {
         let known = usage.clone();
-        Self { rows, pins, known, history: None, candidates: released, outcome: Outcome { usage, ..Outcome::default() } }
+        Self {
+            rows,
+            pins,
+            known,
+            history: None,
+            candidates: released,
+            newly_kept: Vec::new(),
+            outcome: Outcome { usage, ..Outcome::default() },
+        }
     }
 
     /// Sets the identity of this node.
@@ -300,6 +313,10 @@ impl<'pins> Batch<'pins> {
             if !same {
                 self.rows.insert_bytes(tables::INLINE, &hash.0, bytes.clone());
             }
+        } else {
+            // The new file is known to be whole, and an older object is not.
+            self.withdraw(hash, size)?;
+            self.newly_kept.push(hash);
         }
         if is_here {
             return self.unmark_cache(hash).map(drop);
@@ -323,11 +340,12 @@ impl<'pins> Batch<'pins> {
         let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { return Ok(()) };
         let still = match evidence {
             Evidence::Inline => self.rows.get(tables::INLINE, &hash.0)?.is_none_or(|row| ContentHash::of(row.value()) != hash),
+            Evidence::Object(name) => self.size_if_named(tables::VAULTED, *name)?.is_some(),
             Evidence::File(_) | Evidence::NoFile => {
                 !self.rows.has(tables::INLINE, &hash.0)? && evidence.holds(&folder.payload(hash)).map_err(Error::Io)?
             }
         };
-        if !still {
+        if !still || self.survives(hash, size, evidence)? {
             return Ok(());
         }
         let free = matches!(evidence, Evidence::File(_)) && self.pins.condemn_files(hash);
@@ -340,7 +358,7 @@ impl<'pins> Batch<'pins> {
     /// returns the size that the version states.
     fn lose(&mut self, hash: ContentHash, size: u64) -> Result<Option<u64>, Error> {
         let was_cache = self.unmark_cache(hash)?;
-        self.remove_payload(hash, size);
+        self.remove_payload(hash, size)?;
         let mut missed = None;
         for (key, live) in self.claimants(hash)? {
             self.drop_retained(&key, hash)?;
@@ -368,12 +386,13 @@ impl<'pins> Batch<'pins> {
     }
 
     /// Removes the rows of a payload.
-    fn remove_payload(&mut self, hash: ContentHash, size: u64) {
+    fn remove_payload(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         self.rows.remove(tables::PAYLOADS, &hash.0);
         self.rows.remove(tables::INLINE, &hash.0);
         self.rows.remove(tables::UNOWNED, &hash.0);
         self.outcome.usage.payloads = self.outcome.usage.payloads.saturating_sub(1);
         self.outcome.usage.payload_bytes = self.outcome.usage.payload_bytes.saturating_sub(size);
+        self.withdraw(hash, size)
     }
 
     /// Collects payloads that no record claims, and writes the counters. Returns the rows for the journal.
@@ -388,12 +407,13 @@ impl<'pins> Batch<'pins> {
                 continue;
             }
             self.unmark_cache(hash)?;
-            self.remove_payload(hash, size);
+            self.remove_payload(hash, size)?;
             self.outcome.collected.push(hash);
             if size > INLINE_MAX as u64 {
                 self.outcome.files.push(hash);
             }
         }
+        self.queue_newly_kept()?;
         if let Some(mut history) = self.history.take() {
             history.close(&mut self.rows)?;
         }

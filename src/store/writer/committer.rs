@@ -56,7 +56,7 @@ impl Committer {
         let (outcome, rows) = changes.finish()?;
         self.log(&rows)?;
         self.shared.pins.spare(&outcome.collected);
-        self.shared.space.has_cache.store(outcome.usage.cached > 0, Ordering::Relaxed);
+        self.shared.space.has_cache.store(outcome.usage.can_make_way(), Ordering::Relaxed);
         (*lock(&self.shared.usage), *lock(&self.shared.identity)) = (outcome.usage, identity);
         Ok(())
     }
@@ -127,7 +127,7 @@ impl Committer {
         match unless_damaged(commit) {
             Ok(outcome) => {
                 lock(&self.shared.usage).clone_from(&outcome.usage);
-                self.shared.space.has_cache.store(outcome.usage.cached > 0, Ordering::Relaxed);
+                self.shared.space.has_cache.store(outcome.usage.can_make_way(), Ordering::Relaxed);
                 if let Some(identity) = &outcome.identity {
                     lock(&self.shared.identity).clone_from(identity);
                 }
@@ -163,6 +163,7 @@ impl Committer {
             match request {
                 Request::Persist(persist, ..) => changes.persist(persist)?,
                 Request::Key(secret, _) => key = Some(*secret),
+                Request::Vault(change, _) => changes.change_vault(*change)?,
                 Request::Scrub(state, _) => changes.note(tables::SCRUB, state),
                 Request::Payload(..) | Request::Reopen(_) | Request::MakeWay(_) | Request::Wake => (),
             }
@@ -269,11 +270,12 @@ fn set_aside(shared: &Shared, outcome: &Outcome) {
     }
 }
 
-/// Removes the files of payloads that have no row any more.
+/// Removes the files of payloads that have no row any more, and spare files that made way.
 pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
     set_aside(shared, outcome);
-    for hash in &outcome.files {
-        if let Err(error) = shared.folder.remove(*hash) {
+    let removed = outcome.files.iter().map(|hash| (hash, shared.folder.remove(*hash)));
+    for (hash, result) in removed.chain(outcome.shed.iter().map(|hash| (hash, shared.folder.shed(*hash)))) {
+        if let Err(error) = result {
             tracing::warn!(%hash, %error, "cannot remove a payload file; the next start removes it");
         }
     }

@@ -10,6 +10,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::payloads::pins::Pin;
+use crate::vault::VaultChange;
 use crate::{Store, history, lock};
 
 /// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
@@ -41,6 +42,8 @@ pub(crate) enum Request {
     Key([u8; 32], Reply),
     /// Stores the progress of the scrub.
     Scrub(Vec<u8>, Reply),
+    /// Notes what happened in the vault.
+    Vault(VaultChange, Reply),
     /// Opens the store again.
     Reopen(Reply),
     /// Waits for a commit, which removes the cache that is in the way.
@@ -62,15 +65,18 @@ impl Request {
         match self {
             Self::Persist(_, rows, _) => rows,
             Self::Payload(row, _) => std::slice::from_ref(row),
-            Self::Key(..) | Self::Scrub(..) | Self::Reopen(_) | Self::MakeWay(_) | Self::Wake => &[],
+            Self::Key(..) | Self::Scrub(..) | Self::Vault(..) | Self::Reopen(_) | Self::MakeWay(_) | Self::Wake => &[],
         }
     }
 
     fn reply(self) -> Option<Reply> {
         match self {
-            Self::Persist(.., reply) | Self::Key(_, reply) | Self::Scrub(_, reply) | Self::Reopen(reply) | Self::MakeWay(reply) => {
-                Some(reply)
-            }
+            Self::Persist(.., reply)
+            | Self::Key(_, reply)
+            | Self::Scrub(_, reply)
+            | Self::Vault(_, reply)
+            | Self::Reopen(reply)
+            | Self::MakeWay(reply) => Some(reply),
             Self::Payload(_, reply) => reply,
             Self::Wake => None,
         }

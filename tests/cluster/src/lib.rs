@@ -137,6 +137,8 @@ pub struct Start {
     pub reached: Option<String>,
     /// Its flags.
     pub flags: Vec<String>,
+    /// Variables of its environment.
+    pub variables: Vec<(String, String)>,
     /// If set, the folder is an in-memory disk of this size. It vanishes with the process, and creating it needs root.
     pub disk: Option<String>,
 }
@@ -286,6 +288,7 @@ impl Start {
             .args(["node", "--listen", listen, "--data"])
             .arg(data)
             .args(&self.flags)
+            .envs(self.variables.clone())
             .env_remove("RUST_LOG")
             .env("GOSSIP_CDN_LOG", "warn");
         let mut server = Server::start(&mut command);

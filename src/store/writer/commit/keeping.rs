@@ -10,6 +10,7 @@ use gossip_cdn_protocol::placement::keeping::KeepingChange;
 use redb::Error;
 
 use super::Batch;
+use super::vaulting::ByHash;
 use crate::space::SpaceState;
 use crate::{INLINE_MAX, lock, tables};
 
@@ -22,7 +23,7 @@ impl Batch<'_> {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
             KeepingChange::LetGo(names) => {
                 if !self.pins.is_pinned(hash) && !self.is_proposed(hash)? && self.rows.names(hash)? == Some(names) {
-                    self.mark_cache(hash)?;
+                    self.let_go(hash)?;
                 }
             }
             KeepingChange::Waive => {
@@ -34,6 +35,16 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Makes a copy cache. The vault holds no cache, so a copy that is only there goes at once.
+    fn let_go(&mut self, hash: ContentHash) -> Result<(), Error> {
+        if !self.is_only_vaulted(hash)? {
+            return self.mark_cache(hash);
+        }
+        let Some(copy) = self.rows.copy(hash)?.filter(|_| self.pins.condemn_files(hash)) else { return Ok(()) };
+        self.mark_cache(hash)?;
+        self.remove_cache(hash, copy.size)
+    }
+
     /// Adds a payload that only readers want. A copy that is kept already stays so.
     pub(crate) fn cached_payload(&mut self, hash: ContentHash, size: u64, inline: Option<&bytes::Bytes>) -> Result<(), Error> {
         let was_kept = self.rows.copy(hash)?.is_some_and(|copy| copy.is_kept);
@@ -43,6 +54,7 @@ impl Batch<'_> {
 
     fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {
         if let Some(copy) = self.rows.copy(hash)?.filter(|copy| copy.is_kept) {
+            self.withdraw(hash, copy.size)?;
             self.rows.insert(tables::CACHE, &hash.0, copy.size);
             self.outcome.usage.cached += 1;
             self.outcome.usage.cached_bytes += copy.size;
@@ -59,29 +71,49 @@ impl Batch<'_> {
         let Some(size) = self.rows.get(tables::CACHE, &hash.0)?.map(|row| row.value()) else { return Ok(false) };
         self.rows.remove(tables::CACHE, &hash.0);
         (usage.cached, usage.cached_bytes) = (usage.cached - 1, usage.cached_bytes.saturating_sub(size));
+        self.newly_kept.push(hash);
         Ok(true)
     }
 
-    /// Removes about so many bytes of cache.
-    pub(crate) fn evict(&mut self, mut bytes: u64, space: &SpaceState) -> Result<(), Error> {
+    /// Removes about so many bytes of cache, and then of spare files.
+    pub(crate) fn evict(&mut self, bytes: u64, space: &SpaceState) -> Result<(), Error> {
+        let left = self.turn_hand(tables::CACHE, bytes, space, Self::remove_cache)?;
+        if self.outcome.usage.vault.is_some() {
+            self.turn_hand(tables::SPARE, left, space, |batch, hash, _| batch.shed(hash))?;
+        }
+        Ok(())
+    }
+
+    fn remove_cache(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        self.outcome.collected.push(hash);
+        self.outcome.files.extend((size > INLINE_MAX as u64).then_some(hash));
+        self.lose(hash, size).map(drop)
+    }
+
+    /// Condemns and removes payloads of a table of sizes. Returns how many of the bytes it did not find.
+    fn turn_hand(
+        &mut self,
+        table: ByHash,
+        mut bytes: u64,
+        space: &SpaceState,
+        remove: impl Fn(&mut Self, ContentHash, u64) -> Result<(), Error>,
+    ) -> Result<u64, Error> {
         for passed in 0..MAX_PASSED {
             if bytes == 0 {
                 break;
             }
             let mut hand = lock(&space.hand);
-            let ahead = self.rows.range(tables::CACHE, (Bound::Excluded(&*hand), Bound::Unbounded))?;
-            let Some((hash, size)) = ahead.chain(self.rows.range(tables::CACHE, ..)?).next().transpose()? else { break };
+            let ahead = self.rows.range(table, (Bound::Excluded(&*hand), Bound::Unbounded))?;
+            let Some((hash, size)) = ahead.chain(self.rows.range(table, ..)?).next().transpose()? else { break };
             let (hash, size) = (ContentHash(*hash.value()), size.value());
             *hand = hash.0;
             let is_spared = space.read.remove(&hash).is_some() && passed < MAX_PASSED / 2;
             if !is_spared && self.pins.condemn_files(hash) {
-                self.lose(hash, size)?;
-                self.outcome.collected.push(hash);
-                self.outcome.files.extend((size > INLINE_MAX as u64).then_some(hash));
+                remove(self, hash, size)?;
                 bytes = bytes.saturating_sub(size);
             }
         }
-        Ok(())
+        Ok(bytes)
     }
 }
 

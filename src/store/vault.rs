@@ -1,0 +1,188 @@
+//! The vault: an object store that keeps the bytes of payload files, so that the disk is only their cache.
+//!
+//! ```text
+//!  unsent ──the porter sends it──> vaulted, with a spare file ──room is short──> vaulted only
+//!                                                             <──a client reads──
+//! ```
+//!
+//! 1. A file goes only after the vault has its object and a commit says so.
+//! 2. No object name is used twice. So a delete that arrives late cannot hit a later copy of the same payload.
+//! 3. Every byte from the vault is checked, at every read. Hash trees and small payloads stay on the disk.
+//! 4. The node uses the vault only while its marker names the node. A vault that fails otherwise loses no copy.
+//!
+//! The core knows nothing of this: a vaulted payload is a kept copy. `writer/commit/vaulting.rs` changes the rows.
+
+pub(crate) mod object;
+mod porter;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use gossip_cdn_protocol::{ContentHash, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+
+use crate::writer::queue::Request;
+use crate::{Store, lock};
+pub use porter::Porter;
+
+/// The object that holds the id of the node.
+const MARKER: &str = "node";
+/// Most bytes of the marker that are read.
+const MAX_MARKER: u64 = 64;
+/// Most payloads that wait to come back to the disk.
+const MAX_RECALLS: usize = 64;
+/// The space that a node with a vault offers, in bytes. It outweighs disks, so the node keeps nearly everything.
+pub(crate) const ENDLESS: u64 = 1 << 50;
+
+/// A prefix in an object store. All calls block, on the blocking pool of a runtime.
+pub trait Vault: Send + Sync {
+    /// The length of an object; `None` if there is none.
+    fn size(&self, name: &str) -> io::Result<Option<u64>>;
+    /// Reads a range of an object.
+    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes>;
+    /// Writes an object whole or not at all. `source` gives its bytes.
+    fn write(&self, name: &str, size: u64, source: &dyn Fn(Range<u64>) -> io::Result<Bytes>) -> io::Result<()>;
+    /// Deletes an object, if it exists.
+    fn delete(&self, name: &str) -> io::Result<()>;
+}
+
+/// Why a node cannot use its vault.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VaultFault {
+    /// A request failed.
+    #[error("{0}")]
+    Failed(String),
+    /// The marker names another node.
+    #[error(
+        "the prefix belongs to node {0}: give each node its own; if this folder replaces that node for good, write {1} into the \
+         object `{MARKER}` there"
+    )]
+    Foreign(String, NodeId),
+    /// The folder has used a vault, and this one has no marker.
+    #[error("the prefix has no object `{MARKER}`, so the payloads of this data folder are not there: name the prefix that it used before")]
+    Unmarked,
+}
+
+impl From<io::Error> for VaultFault {
+    fn from(error: io::Error) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// What a store has in its vault, as of the last commit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VaultUsage {
+    /// Bytes of the payloads in the vault.
+    pub bytes: u64,
+    /// Those of them that are on the disk too.
+    pub spare_bytes: u64,
+    /// Bytes that wait to be sent.
+    pub unsent_bytes: u64,
+    /// Objects that wait to be deleted.
+    pub doomed: u64,
+    /// The serial of the last object that was named.
+    pub(crate) serial: u64,
+    /// Payloads from this hash on may be older than the vault, and not queued yet.
+    pub(crate) unseen: Option<ContentHash>,
+}
+
+/// The name of an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ObjectName {
+    pub(crate) hash: ContentHash,
+    pub(crate) serial: u64,
+}
+
+impl std::fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{:016x}", self.hash, self.serial)
+    }
+}
+
+/// What the porter tells the writer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum VaultChange {
+    /// The folder has a vault from now on. Serials continue after this random number.
+    Attach(u64),
+    /// Queue the next payloads that are older than the vault.
+    Adopt,
+    Sent(ObjectName),
+    /// The file is durable again, and pinned.
+    Recalled(ObjectName),
+    Deleted(ObjectName),
+}
+
+/// A vault, and what the node remembers about it. None of it is on disk.
+pub(crate) struct VaultLink {
+    objects: Arc<dyn Vault>,
+    /// The node that the marker named at the last look.
+    marked: Mutex<Result<NodeId, VaultFault>>,
+    /// Why the porter's last round of sending and deleting failed.
+    stuck: Mutex<Option<VaultFault>>,
+    /// The sizes of objects that clients have read, at most [`MAX_RECALLS`].
+    recalls: Mutex<BTreeMap<ObjectName, u64>>,
+}
+
+impl VaultLink {
+    /// Reads the marker, and remembers the result. Blocks.
+    fn look(&self, me: NodeId) -> Result<(), VaultFault> {
+        let read = || {
+            let size = self.objects.size(MARKER)?.ok_or(VaultFault::Unmarked)?;
+            let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER))?;
+            let named = text.trim_ascii().escape_ascii().to_string();
+            if named == me.to_string() { Ok(me) } else { Err(VaultFault::Foreign(named, me)) }
+        };
+        let found = read();
+        lock(&self.marked).clone_from(&found);
+        found.map(drop)
+    }
+
+    /// The vault, if the last look allows its use. So readers fail at once while it is away, and hold no threads.
+    fn usable(&self, me: NodeId) -> Result<&dyn Vault, VaultFault> {
+        let named = lock(&self.marked).clone()?;
+        if named == me { Ok(&*self.objects) } else { Err(VaultFault::Foreign(named.to_string(), me)) }
+    }
+
+    /// Checks the marker at a start. Only a folder that is new to vaults writes one, or needs an answer. Blocks.
+    fn claim(&self, me: NodeId, is_new: bool) -> Result<(), VaultFault> {
+        match self.look(me) {
+            Err(VaultFault::Unmarked) if is_new => {
+                let id = Bytes::from(me.to_string());
+                self.objects.write(MARKER, id.len() as u64, &|_| Ok(id.clone()))?;
+                self.look(me)
+            }
+            Err(VaultFault::Failed(_)) if !is_new => Ok(()),
+            looked => looked,
+        }
+    }
+}
+
+impl Store {
+    /// Gives the store its vault, before anything reads payloads. The folder needs this vault from then on.
+    pub async fn attach(&self, objects: Arc<dyn Vault>) -> Result<Porter, VaultFault> {
+        let marked = Mutex::new(Err(VaultFault::Unmarked));
+        let link = Arc::new(VaultLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
+        let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().vault.is_none());
+        spawn_blocking(move || claiming.claim(me, is_new)).await.map_err(io::Error::other)??;
+        // Random serials keep the new objects of a copied folder apart from those of its original.
+        let random = blake3::derive_key("gossip-cdn 2026 serials of the vault", &self.shared.options.fresh_key);
+        self.change_vault(VaultChange::Attach(u64::from_be_bytes(crate::tables::halves::<8, 24>(&random).0))).await?;
+        Ok(Porter { store: self.clone(), link: Arc::clone(self.shared.vault.get_or_init(|| link)) })
+    }
+
+    /// What is wrong with the vault at the moment.
+    pub fn vault_fault(&self) -> Option<VaultFault> {
+        let link = self.shared.vault.get()?;
+        link.usable(self.identity().id).err().or_else(|| lock(&link.stuck).clone())
+    }
+
+    async fn change_vault(&self, change: VaultChange) -> io::Result<()> {
+        self.shared.queue.ask(|reply| Request::Vault(change, reply)).await.map_err(io::Error::other)
+    }
+}

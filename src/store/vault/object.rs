@@ -1,0 +1,77 @@
+//! Reads an object of the vault like a file. The caller checks the bytes.
+
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bao_tree::io::sync::ReadAt;
+use bytes::Bytes;
+use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault};
+
+use super::{MAX_RECALLS, ObjectName, VaultLink};
+use crate::{Shared, lock, reading, tables};
+
+/// Bytes of a reader's first request. Requests double while it reads on.
+const FIRST_WINDOW: usize = 256 << 10;
+/// Most bytes of a request, and so of a reader's memory.
+const MAX_WINDOW: usize = 4 << 20;
+
+/// An object, open for one reader.
+pub(crate) struct VaultObject {
+    link: Arc<VaultLink>,
+    me: NodeId,
+    pub(crate) name: ObjectName,
+    size: u64,
+    /// The bytes of the last request, with their offset.
+    window: Mutex<(u64, Bytes)>,
+}
+
+impl Shared {
+    /// The object of a payload, if it is vaulted. This makes no request.
+    pub(crate) fn object(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<VaultObject>>, StoreFault> {
+        if lock(&self.usage).vault.is_none() {
+            return Ok(None);
+        }
+        let Some(serial) = reading(|| Ok(self.view()?.get(tables::VAULTED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
+        let link = Arc::clone(self.vault.get().ok_or_else(|| StoreFault("its object store is not attached".to_owned()))?);
+        let (me, name) = (lock(&self.identity).id, ObjectName { hash, serial });
+        Ok(Some(Arc::new(VaultObject { link, me, name, size, window: Mutex::default() })))
+    }
+}
+
+impl VaultObject {
+    /// Asks the porter to bring the file back, unless too many wait for that.
+    pub(crate) fn recall(&self) {
+        let mut recalls = lock(&self.link.recalls);
+        if recalls.len() < MAX_RECALLS {
+            recalls.insert(self.name, self.size);
+        }
+    }
+
+    /// Fails with [`io::ErrorKind::InvalidData`] only if the vault says that the object is gone or has another length.
+    fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
+        let (vault, name) = (self.link.usable(self.me).map_err(io::Error::other)?, self.name.to_string());
+        let why = match vault.read(&name, range.clone()) {
+            Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
+            Ok(_) => "the answer has a wrong length".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        // A missing bucket or a confused proxy says "not found" too, but then also of the marker.
+        let is_lost = || vault.size(&name).is_ok_and(|size| size != Some(self.size));
+        let is_damaged = is_lost() && self.link.look(self.me).is_ok() && is_lost();
+        Err(io::Error::new(if is_damaged { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, why))
+    }
+}
+
+impl ReadAt for VaultObject {
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let (start, bytes) = &mut *lock(&self.window);
+        let end = *start + bytes.len() as u64;
+        if !(*start..end).contains(&position) {
+            let ahead = if position == end { 2 * bytes.len() } else { 0 };
+            let length = ahead.max(buffer.len()).clamp(FIRST_WINDOW, MAX_WINDOW) as u64;
+            (*start, *bytes) = (position, self.fetch(position..self.size.min(position + length))?);
+        }
+        (&bytes[..]).read_at(position - *start, buffer)
+    }
+}

@@ -1,0 +1,169 @@
+//! The porter carries files to the vault and back, deletes objects, and watches the marker.
+//!
+//! Its queues are tables, so it continues after a crash. Each step may be repeated without harm.
+
+use std::io;
+use std::ops::{Bound, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join3;
+use futures_util::{StreamExt as _, stream};
+use gossip_cdn_protocol::ContentHash;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::{ObjectName, Vault, VaultChange, VaultLink};
+use crate::scrub::inspection::Inspection;
+use crate::{Booking, FirstReading, PayloadReader, Pin, Store, lock, reading, tables};
+
+/// The pause when there is nothing to do.
+const IDLE: Duration = Duration::from_millis(250);
+/// The pause after a failure.
+const AGAIN: Duration = Duration::from_secs(2);
+/// How often the marker is read while all is well.
+const LOOK: Duration = Duration::from_secs(10);
+/// Most objects that a round sends, and most that it deletes.
+const PAGE: usize = 64;
+/// How many of them are under way at once.
+const AT_ONCE: usize = 4;
+/// Bytes that a recall writes at once.
+const STEP: usize = 1 << 20;
+
+/// Does the background work of a vault.
+#[derive(Clone)]
+pub struct Porter {
+    pub(super) store: Store,
+    pub(super) link: Arc<VaultLink>,
+}
+
+impl Porter {
+    /// Runs until its runtime ends.
+    pub async fn run(self) {
+        join3(self.watch(), self.carry(), self.bring_back()).await;
+    }
+
+    async fn watch(&self) {
+        let mut was_well = true;
+        loop {
+            let looked = self.look().await;
+            let fault = self.store.vault_fault();
+            match (&fault, std::mem::replace(&mut was_well, fault.is_none())) {
+                (Some(fault), true) => tracing::error!(%fault, "the object store fails; new payloads wait on the disk"),
+                (None, false) => tracing::info!("the object store works again"),
+                (Some(_), false) | (None, true) => {}
+            }
+            sleep(if looked.is_ok() { LOOK } else { AGAIN }).await;
+        }
+    }
+
+    pub(super) async fn look(&self) -> io::Result<()> {
+        self.blocking(|porter| porter.link.look(porter.store.identity().id).map_err(io::Error::other)).await
+    }
+
+    async fn carry(&self) {
+        let mut behind = None;
+        loop {
+            let round = self.round(&mut behind).await;
+            let pause = round.as_ref().map_or(AGAIN, |has_more| if *has_more { Duration::ZERO } else { IDLE });
+            *lock(&self.link.stuck) = round.err().map(Into::into);
+            sleep(pause).await;
+        }
+    }
+
+    /// Sends and deletes a page of objects. Returns whether more may wait. Sending continues after `behind`, so that
+    /// payloads that fail do not hold up the others.
+    pub(super) async fn round(&self, behind: &mut Option<ContentHash>) -> io::Result<bool> {
+        let is_adopting = self.store.usage().vault.is_some_and(|vault| vault.unseen.is_some());
+        if is_adopting {
+            self.store.change_vault(VaultChange::Adopt).await?;
+        }
+        let (unsent, doomed) = reading(|| self.due(*behind)).map_err(io::Error::other)?;
+        *behind = unsent.get(PAGE - 1).map(|name| name.hash);
+        let has_more = is_adopting || behind.is_some() || doomed.len() == PAGE;
+        Self::each(unsent, |name| self.send(name)).await.and(Self::each(doomed, |name| self.delete(name)).await).map(|()| has_more)
+    }
+
+    /// Tries all, and returns the first failure.
+    async fn each<F: Future<Output = io::Result<()>>>(names: Vec<ObjectName>, act: impl Fn(ObjectName) -> F) -> io::Result<()> {
+        stream::iter(names).map(act).buffer_unordered(AT_ONCE).collect::<Vec<_>>().await.into_iter().collect()
+    }
+
+    fn due(&self, behind: Option<ContentHash>) -> Result<(Vec<ObjectName>, Vec<ObjectName>), redb::Error> {
+        let (view, start) = (self.store.shared.view()?, behind.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0)));
+        let unsent = view.range(tables::UNSENT, (start, Bound::Unbounded))?.take(PAGE);
+        let unsent = unsent.map(|row| row.map(|(hash, serial)| ObjectName { hash: ContentHash(*hash.value()), serial: serial.value() }));
+        let doomed = view.range(tables::DOOMED, ..)?.take(PAGE).map(|row| row.map(|(key, _)| tables::doomed_name(key.value())));
+        Ok((unsent.collect::<Result<_, _>>()?, doomed.collect::<Result<_, _>>()?))
+    }
+
+    async fn send(&self, name: ObjectName) -> io::Result<()> {
+        let is_sent = self.blocking(move |porter| {
+            let (vault, key) = (porter.vault()?, name.to_string());
+            // If the payload is gone or damaged, the writer takes it off the queue.
+            let Inspection::Begun(steps) = porter.store.inspect(name.hash).map_err(io::Error::other)? else { return Ok(false) };
+            let (file, size) = (&steps.reading, steps.reading.size());
+            vault.write(&key, size, &|range| checked(file, range))?;
+            let is_there = vault.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
+            if is_there { Ok(true) } else { Err(io::Error::other("an object does not read as it was written")) }
+        });
+        if is_sent.await? { self.store.change_vault(VaultChange::Sent(name)).await } else { Ok(()) }
+    }
+
+    async fn delete(&self, name: ObjectName) -> io::Result<()> {
+        self.blocking(move |porter| porter.vault()?.delete(&name.to_string())).await?;
+        self.store.change_vault(VaultChange::Deleted(name)).await
+    }
+
+    async fn bring_back(&self) {
+        loop {
+            let next = lock(&self.link.recalls).pop_first();
+            let Some((name, size)) = next else {
+                sleep(IDLE).await;
+                continue;
+            };
+            if let Err(error) = self.recall(name, size).await {
+                tracing::debug!(%name, %error, "a payload did not come back to the disk");
+            }
+        }
+    }
+
+    /// Gives a vaulted payload a spare file, if it is worth its place in the cache.
+    pub(super) async fn recall(&self, name: ObjectName, size: u64) -> io::Result<()> {
+        let _pin = Pin::new(&self.store.shared, name.hash);
+        let Some(PayloadReader::Unread(object)) = self.store.payload(name.hash).map_err(io::Error::other)? else { return Ok(()) };
+        if object.object().is_none() || !self.store.may_cache(size) {
+            return Ok(());
+        }
+        let mut booking = Booking::new(&self.store.shared);
+        booking.extend(size).await?;
+        let placed = self.blocking(move |porter| {
+            let shared = &porter.store.shared;
+            let file = shared.folder.temporary()?;
+            for offset in (0..size).step_by(STEP) {
+                // Without --space, cache makes way only as the disk fills.
+                tokio::runtime::Handle::current().block_on(booking.extend(0))?;
+                shared.require_room(STEP as u64)?;
+                shared.folder.write(&file, offset, &checked(&object, offset..size.min(offset + STEP as u64))?)?;
+            }
+            shared.pins.wait_until_spared(name.hash);
+            shared.folder.place(name.hash, &file, None).map(|()| booking)
+        });
+        let _booking = placed.await?;
+        self.store.change_vault(VaultChange::Recalled(name)).await
+    }
+
+    fn vault(&self) -> io::Result<&dyn Vault> {
+        self.link.usable(self.store.identity().id).map_err(io::Error::other)
+    }
+
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        let porter = self.clone();
+        spawn_blocking(move || work(&porter)).await.map_err(io::Error::other)?
+    }
+}
+
+fn checked(payload: &FirstReading, range: Range<u64>) -> io::Result<Bytes> {
+    payload.read(range.start, usize::try_from(range.end - range.start).map_err(io::Error::other)?).map_err(io::Error::other)
+}

@@ -1,0 +1,209 @@
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use gossip_cdn_protocol::placement::keeping::KeepingChange;
+use gossip_cdn_protocol::{Content, Persist, Record, Store as _};
+
+use super::*;
+use crate::fixture::{Fixture, blob, content, noise, options, write};
+use crate::{Options, decode};
+
+/// Large enough for a tree.
+const SIZE: usize = 1_100_000;
+const SPACE: u64 = 3 << 20;
+
+#[derive(Default)]
+struct MemoryVault {
+    objects: Mutex<BTreeMap<String, Vec<u8>>>,
+    is_away: AtomicBool,
+}
+
+impl MemoryVault {
+    fn reach(&self) -> io::Result<std::sync::MutexGuard<'_, BTreeMap<String, Vec<u8>>>> {
+        // From a file, this kind of error means damage.
+        if self.is_away.load(Ordering::Relaxed) { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(lock(&self.objects)) }
+    }
+
+    fn names(&self) -> Vec<String> {
+        lock(&self.objects).keys().filter(|name| *name != MARKER).cloned().collect()
+    }
+}
+
+impl Vault for MemoryVault {
+    fn size(&self, name: &str) -> io::Result<Option<u64>> {
+        Ok(self.reach()?.get(name).map(|bytes| bytes.len() as u64))
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+        let range = usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap();
+        Ok(Bytes::copy_from_slice(self.reach()?.get(name).and_then(|bytes| bytes.get(range)).ok_or(io::ErrorKind::NotFound)?))
+    }
+
+    fn write(&self, name: &str, size: u64, source: &dyn Fn(Range<u64>) -> io::Result<Bytes>) -> io::Result<()> {
+        self.reach()?.insert(name.to_owned(), source(0..size)?.to_vec());
+        Ok(())
+    }
+
+    fn delete(&self, name: &str) -> io::Result<()> {
+        self.reach().map(|mut objects| drop(objects.remove(name)))
+    }
+}
+
+/// A store with one payload, which is older than its vault.
+struct Scene {
+    fixture: Fixture,
+    vault: Arc<MemoryVault>,
+    porter: Porter,
+    bytes: Vec<u8>,
+    hash: ContentHash,
+}
+
+async fn publish(fixture: &Fixture, n: u128, bytes: &[u8]) {
+    let _stored = fixture.upload(bytes).await;
+    fixture.persist(&[(blob(n), &write(&Record::default(), 1, 5, content(bytes, None)))]).await;
+}
+
+impl Scene {
+    async fn unsent() -> Self {
+        let fixture = Fixture::with(tempfile::tempdir().unwrap(), Options { space: Some(SPACE), ..options() }).unwrap();
+        let (vault, bytes) = (Arc::<MemoryVault>::default(), noise(SIZE, 1));
+        publish(&fixture, 1, &bytes).await;
+        let porter = fixture.store.attach(Arc::<MemoryVault>::clone(&vault)).await.unwrap();
+        Self { fixture, vault, porter, hash: ContentHash::of(&bytes), bytes }
+    }
+
+    async fn only_vaulted() -> Self {
+        let scene = Self::unsent().await;
+        scene.carry().await;
+        assert!(scene.squeeze().await);
+        scene
+    }
+
+    async fn carry(&self) {
+        self.fixture.settle().await;
+        self.porter.round(&mut None).await.unwrap();
+    }
+
+    /// Asks for all the space. Returns whether the file went.
+    async fn squeeze(&self) -> bool {
+        drop(self.fixture.store.book(ContentHash([0; 32]), SPACE, false).await);
+        self.fixture.settle().await;
+        !self.fixture.store.shared.folder.payload(self.hash).exists()
+    }
+
+    async fn delete(&self) {
+        let record = self.fixture.store.blob(blob(1)).unwrap().unwrap();
+        self.fixture.persist(&[(blob(1), &write(&record, 1, 9, Content::Tombstone))]).await;
+    }
+
+    fn reads(&self) -> bool {
+        self.fixture.bytes(self.hash).as_ref() == Some(&self.bytes)
+    }
+
+    fn name(&self) -> ObjectName {
+        self.fixture.store.shared.object(self.hash, 0).unwrap().unwrap().name
+    }
+}
+
+#[tokio::test]
+async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
+    let scene = Scene::unsent().await;
+    scene.vault.is_away.store(true, Ordering::Relaxed);
+    assert!(scene.porter.round(&mut None).await.is_err() && !scene.squeeze().await);
+    scene.vault.is_away.store(false, Ordering::Relaxed);
+    scene.carry().await;
+    assert!(scene.squeeze().await && scene.reads() && scene.fixture.store.is_whole(scene.hash));
+    let (mut encoded, range) = (Vec::new(), 16_384..SIZE as u64);
+    assert!(scene.fixture.store.encode(scene.hash, range.clone(), &mut encoded).unwrap());
+    assert!(decode(scene.hash, range.end, &range, &encoded).unwrap() == scene.bytes[16_384..]);
+    scene.porter.recall(scene.name(), range.end).await.unwrap();
+    scene.vault.is_away.store(true, Ordering::Relaxed);
+    assert!(scene.reads() && scene.squeeze().await);
+}
+
+#[tokio::test]
+async fn a_vault_that_is_away_or_seems_empty_confirms_nothing_and_loses_nothing() {
+    let scene = Scene::only_vaulted().await;
+    let objects = std::mem::take(&mut *lock(&scene.vault.objects));
+    for is_away in [true, false] {
+        scene.vault.is_away.store(is_away, Ordering::Relaxed);
+        assert!(!scene.fixture.store.is_whole(scene.hash));
+        scene.fixture.settle().await;
+    }
+    assert_eq!(scene.fixture.store.vault_fault(), Some(VaultFault::Unmarked));
+    *lock(&scene.vault.objects) = objects;
+    scene.porter.look().await.unwrap();
+    assert!(scene.reads());
+}
+
+#[tokio::test]
+async fn an_object_that_changes_after_a_good_read_is_not_served_and_not_deleted() {
+    let scene = Scene::only_vaulted().await;
+    assert!(scene.reads());
+    lock(&scene.vault.objects).get_mut(&scene.name().to_string()).unwrap()[500_000] ^= 1;
+    assert!(scene.fixture.bytes(scene.hash).is_none());
+    scene.carry().await;
+    assert_eq!((scene.fixture.store.damaged(9).unwrap(), scene.vault.names().len()), (vec![scene.hash], 1));
+}
+
+#[tokio::test]
+async fn file_and_object_stand_in_for_each_other() {
+    let scene = Scene::unsent().await;
+    scene.carry().await;
+    scene.vault.delete(&scene.name().to_string()).unwrap();
+    assert!(!scene.fixture.store.is_whole(scene.hash));
+    scene.carry().await;
+    std::fs::write(scene.fixture.store.shared.folder.payload(scene.hash), vec![0; SIZE]).unwrap();
+    assert!(!scene.fixture.store.is_whole(scene.hash));
+    scene.fixture.settle().await;
+    assert!(scene.reads());
+}
+
+#[tokio::test]
+async fn late_news_of_an_old_object_does_not_touch_a_new_copy() {
+    let scene = Scene::only_vaulted().await;
+    let old = scene.name();
+    scene.delete().await;
+    publish(&scene.fixture, 2, &scene.bytes).await;
+    scene.fixture.store.change_vault(VaultChange::Sent(old)).await.unwrap();
+    assert!(!scene.squeeze().await);
+    scene.carry().await;
+    scene.vault.delete(&old.to_string()).unwrap();
+    assert!(scene.squeeze().await && scene.reads());
+}
+
+#[tokio::test]
+async fn both_queues_outlive_a_crash() {
+    let (scene, other) = (Scene::only_vaulted().await, noise(100_000, 2));
+    scene.delete().await;
+    publish(&scene.fixture, 2, &other).await;
+    scene.fixture.settle().await;
+    let after = scene.fixture.after_a_crash();
+    after.store.attach(Arc::<MemoryVault>::clone(&scene.vault)).await.unwrap().round(&mut None).await.unwrap();
+    assert!(matches!(&scene.vault.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string())));
+    let usage = after.store.usage().vault.unwrap();
+    assert_eq!((usage.bytes, usage.spare_bytes, usage.unsent_bytes, usage.doomed), (100_000, 100_000, 0, 0));
+}
+
+#[tokio::test]
+async fn a_copy_that_is_let_go_leaves_the_vault_and_only_a_file_can_be_kept_again() {
+    for (scene, has_file) in [(Scene::unsent().await, true), (Scene::only_vaulted().await, false)] {
+        scene.carry().await;
+        let store = &scene.fixture.store;
+        for (change, objects) in
+            [(KeepingChange::LetGo(store.names(scene.hash).unwrap().unwrap()), 0), (KeepingChange::Keep, has_file.into())]
+        {
+            store.persist(Persist { keeping: vec![(scene.hash, change)], ..Persist::default() }).await.await.unwrap().unwrap();
+            scene.carry().await;
+            assert_eq!((scene.vault.names().len(), store.holds(scene.hash), store.usage().damaged), (objects, Ok(has_file), 0));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_takes_another_id_neither_confirms_nor_deletes() {
+    let scene = Scene::only_vaulted().await;
+    scene.fixture.store.take_key([9; 32]).await.unwrap();
+    assert!(!scene.fixture.store.is_whole(scene.hash));
+    scene.delete().await;
+    assert!(scene.porter.round(&mut None).await.is_err() && scene.vault.names().len() == 1);
+}

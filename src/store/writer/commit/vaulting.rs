@@ -1,0 +1,153 @@
+//! How a commit changes what is in the [vault](crate::vault). Without a vault, nothing here touches a table.
+//!
+//! 1. Every kept payload file is unsent or vaulted, once the porter has adopted those from before the vault.
+//! 2. The commit that ends a kept copy queues its object for deletion.
+
+use gossip_cdn_protocol::ContentHash;
+use redb::Error;
+
+use super::Batch;
+use crate::INLINE_MAX;
+use crate::payloads::damage::Evidence;
+use crate::tables::{self, StoreTable};
+use crate::vault::{ObjectName, VaultChange, VaultUsage};
+
+/// How many payloads from before the vault one commit looks at.
+const ADOPTED: usize = 512;
+
+impl Batch<'_> {
+    pub(crate) fn change_vault(&mut self, change: VaultChange) -> Result<(), Error> {
+        match change {
+            VaultChange::Attach(serial) => self.vault().serial = serial,
+            VaultChange::Adopt => {
+                let Some(from) = self.vault().unseen else { return Ok(()) };
+                let page = self.rows.range(tables::PAYLOADS, &from.0..)?.take(ADOPTED + 1);
+                let page: Vec<_> = page.map(|row| Ok(ContentHash(*row?.0.value()))).collect::<Result<_, Error>>()?;
+                self.vault().unseen = page.get(ADOPTED).copied();
+                self.newly_kept.extend(page);
+            }
+            // If the copy has ended meanwhile, the object is doomed already. The porter deletes it after this.
+            VaultChange::Sent(ObjectName { hash, serial }) => {
+                if let Some(size) = self.size_if_named(tables::UNSENT, ObjectName { hash, serial })? {
+                    self.rows.remove(tables::UNSENT, &hash.0);
+                    self.rows.insert(tables::VAULTED, &hash.0, serial);
+                    self.vault().unsent_bytes -= size;
+                    self.vault().bytes += size;
+                    self.mark_spare(hash, size)?;
+                }
+            }
+            VaultChange::Recalled(name) => {
+                if let Some(size) = self.size_if_named(tables::VAULTED, name)? {
+                    self.mark_spare(name.hash, size)?;
+                }
+            }
+            VaultChange::Deleted(name) => self.undoom(name)?,
+        }
+        Ok(())
+    }
+
+    /// Queues the files that this commit made kept copies.
+    pub(super) fn queue_newly_kept(&mut self) -> Result<(), Error> {
+        if self.outcome.usage.vault.is_none() {
+            return Ok(());
+        }
+        for hash in std::mem::take(&mut self.newly_kept) {
+            let Some(copy) = self.rows.copy(hash)?.filter(|copy| copy.is_kept && copy.size > INLINE_MAX as u64) else { continue };
+            if !self.rows.has(tables::UNSENT, &hash.0)? && !self.rows.has(tables::VAULTED, &hash.0)? {
+                let serial = self.vault().serial.wrapping_add(1);
+                self.vault().serial = serial;
+                self.vault().unsent_bytes += copy.size;
+                self.rows.insert(tables::UNSENT, &hash.0, serial);
+            }
+        }
+        Ok(())
+    }
+
+    /// Dooms the object of a payload. An unsent one may exist too, if a crash came before its commit.
+    pub(super) fn withdraw(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        let serial = if let Some(serial) = self.take(tables::UNSENT, hash)? {
+            self.vault().unsent_bytes -= size;
+            serial
+        } else if let Some(serial) = self.take(tables::VAULTED, hash)? {
+            self.vault().bytes -= size;
+            self.unmark_spare(hash)?;
+            serial
+        } else {
+            return Ok(());
+        };
+        self.rows.insert(tables::DOOMED, &tables::doomed_bytes(ObjectName { hash, serial }), ());
+        self.vault().doomed += 1;
+        Ok(())
+    }
+
+    /// Removes the file of a vaulted payload. The caller has condemned it.
+    pub(super) fn shed(&mut self, hash: ContentHash) -> Result<(), Error> {
+        self.outcome.collected.push(hash);
+        self.outcome.shed.push(hash);
+        self.unmark_spare(hash)
+    }
+
+    /// Whether the vault has a payload, and the disk does not.
+    pub(super) fn is_only_vaulted(&self, hash: ContentHash) -> Result<bool, Error> {
+        Ok(self.value(tables::VAULTED, hash)?.is_some() && !self.rows.has(tables::SPARE, &hash.0)?)
+    }
+
+    /// Drops the damaged one of file and object. Returns whether the payload is still here.
+    pub(super) fn survives(&mut self, hash: ContentHash, size: u64, evidence: &Evidence) -> Result<bool, Error> {
+        let Some(serial) = self.value(tables::VAULTED, hash)? else { return Ok(false) };
+        if !matches!(evidence, Evidence::Object(_)) {
+            tracing::error!(%hash, "a payload file was damaged; the node reads the payload from its object store");
+            return if self.pins.condemn_files(hash) { self.shed(hash).map(|()| true) } else { Ok(true) };
+        }
+        let (name, has_file) = (ObjectName { hash, serial }, !self.is_only_vaulted(hash)?);
+        tracing::error!(%name, "an object is gone or fails its check; the node no longer uses it, and does not delete it");
+        self.withdraw(hash, size)?;
+        // The fault may lie in the tree on the disk. Then an operator can still upload the object again.
+        self.undoom(name)?;
+        self.newly_kept.push(hash);
+        Ok(has_file)
+    }
+
+    /// The size of a payload, if that table gives its object that name.
+    pub(super) fn size_if_named(&self, table: ByHash, name: ObjectName) -> Result<Option<u64>, Error> {
+        if self.value(table, name.hash)? == Some(name.serial) { self.value(tables::PAYLOADS, name.hash) } else { Ok(None) }
+    }
+
+    fn undoom(&mut self, name: ObjectName) -> Result<(), Error> {
+        if self.rows.has(tables::DOOMED, &tables::doomed_bytes(name))? {
+            self.rows.remove(tables::DOOMED, &tables::doomed_bytes(name));
+            self.vault().doomed -= 1;
+        }
+        Ok(())
+    }
+
+    fn mark_spare(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        if !self.rows.has(tables::SPARE, &hash.0)? {
+            self.rows.insert(tables::SPARE, &hash.0, size);
+            self.vault().spare_bytes += size;
+        }
+        Ok(())
+    }
+
+    fn unmark_spare(&mut self, hash: ContentHash) -> Result<(), Error> {
+        if let Some(size) = self.take(tables::SPARE, hash)? {
+            self.vault().spare_bytes -= size;
+        }
+        Ok(())
+    }
+
+    fn vault(&mut self) -> &mut VaultUsage {
+        self.outcome.usage.vault.get_or_insert(VaultUsage { unseen: Some(ContentHash([0; 32])), ..VaultUsage::default() })
+    }
+
+    fn value(&self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
+        if self.outcome.usage.vault.is_none() { Ok(None) } else { Ok(self.rows.get(table, &hash.0)?.map(|row| row.value())) }
+    }
+
+    fn take(&mut self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
+        Ok(self.value(table, hash)?.inspect(|_| self.rows.remove(table, &hash.0)))
+    }
+}
+
+/// A table with a number for each payload.
+pub(super) type ByHash = StoreTable<&'static [u8; 32], u64>;

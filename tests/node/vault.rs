@@ -1,0 +1,69 @@
+//! A node keeps its payloads in an object store: here, in a bucket of another node.
+
+use std::path::Path;
+use std::process::Command;
+
+use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise, refusal};
+
+const PREFIX: &str = "s3://vault/one";
+
+fn start(store: &Node, flags: &[&str]) -> Start {
+    let (url, secret) = (store.server.url.as_str(), "gossip-cdn");
+    let all = [("AWS_ENDPOINT_URL", url), ("AWS_ALLOW_HTTP", "true"), ("AWS_ACCESS_KEY_ID", "gossip"), ("AWS_SECRET_ACCESS_KEY", secret)];
+    let flags = flags.iter().chain(&["--no-bootstrap"]).map(|&flag| flag.into()).collect();
+    Start { flags, variables: all.map(|(name, value)| (name.into(), value.into())).into(), ..Start::default() }
+}
+
+fn refused(data: &Path, Start { flags, variables, .. }: Start) -> String {
+    let mut command = Command::new(node_binary());
+    refusal(
+        command.args(["node", "--listen", "127.0.0.1:0", "--data"]).arg(data).args(flags).envs(variables).env("GOSSIP_CDN_LOG", "error"),
+    )
+}
+
+fn await_sent(node: &Node) {
+    eventually("everything is sent", || node.placement("object_store")["unsent_bytes"] == 0);
+}
+
+#[test]
+fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
+    let (mut store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "vault"]), tempfile::tempdir().unwrap());
+    let mut node = Node::start_as(folder.path(), start(&store, &["--payloads", PREFIX, "--space", "9MB"]));
+    // The first is sent in parts, and has to make way for the second.
+    let (large, small) = (noise(8_500_000, 1), noise(900_000, 3));
+    let first = node.upload("large", &large);
+    await_sent(&node);
+
+    store.server.kill();
+    let second = node.upload("small", &small);
+    node.server.kill();
+    node.restart();
+    assert!(node.get(&first).problem(503).contains("object store") && node.get(&second).body == small);
+    let doctor = Command::new(node_binary()).args(["doctor", "--node", &node.server.url]).output().unwrap();
+    assert!(!doctor.status.success() && String::from_utf8(doctor.stdout).unwrap().contains("the object store fails"));
+
+    store.restart();
+    await_sent(&node);
+    assert!(node.get(&first).body == large);
+    assert!(node.get_with(&first, &[("Range", "bytes=8388600-8388699")]).body == large[8_388_600..8_388_700]);
+    let peer = Node::alone();
+    peer.introduce(&node);
+    eventually("the peer has both", || peer.status()["payload_bytes"] == 9_400_000);
+
+    store.server.kill();
+    eventually("the peer stands in", || node.get_with(&first, &[("Range", "bytes=0-99")]).body == large[..100]);
+    node.delete(&first);
+    store.restart();
+    eventually("the object is deleted", || store.status()["payload_bytes"].as_u64().unwrap() < 1_000_000);
+}
+
+#[test]
+fn a_folder_and_its_prefix_belong_together() {
+    let (store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "vault"]), tempfile::tempdir().unwrap());
+    let mut node = Node::start_as(&folder.path().join("one"), start(&store, &["--payloads", PREFIX]));
+    assert!(node.server.terminate().success());
+    assert!(refused(&folder.path().join("two"), start(&store, &["--payloads", PREFIX])).contains(node.id()));
+    assert!(refused(&node.data, start(&store, &["--payloads", "s3://vault/two"])).contains("used before"));
+    assert!(refused(&node.data, start(&store, &[])).contains("name it with --payloads"));
+    assert!(refused(&node.data, start(&store, &["--payloads", "gs://vault"])).contains("s3://BUCKET/PREFIX"));
+}
