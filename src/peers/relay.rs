@@ -18,6 +18,10 @@ use super::{Peers, json, post, url};
 
 /// How long a holder may take for one range.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How often to ask the last holder while it is busy. A reader's body breaks off if that one fails too.
+const BUSY_TRIES: usize = 20;
+/// The pause between these tries.
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A payload that other nodes hold.
 #[derive(Clone)]
@@ -42,9 +46,9 @@ impl Relay {
         let groups = groups(&range, self.size);
         let place = |at: u64| usize::try_from(at - groups.start).map_err(io::Error::other);
         let wanted = place(range.start)?..place(range.end)?;
-        for (place, holder) in self.holders.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed)).take(self.holders.len())
-        {
-            let encoded = match self.ask(holder, &groups).await {
+        let holders = self.holders.iter().enumerate().cycle().skip(self.preferred.load(Ordering::Relaxed));
+        for (turn, (place, holder)) in holders.take(self.holders.len()).enumerate() {
+            let encoded = match self.ask(holder, &groups, turn + 1 == self.holders.len()).await {
                 Ok(encoded) => encoded,
                 Err(fault) => {
                     tracing::debug!(holder = %holder.id, "a holder did not send a part of a payload: {fault:?}");
@@ -62,9 +66,16 @@ impl Relay {
         Err(io::Error::other("no holder sends the payload"))
     }
 
-    async fn ask(&self, holder: &Member, range: &Range<u64>) -> Result<Bytes, CallFault> {
+    async fn ask(&self, holder: &Member, range: &Range<u64>, is_patient: bool) -> Result<Bytes, CallFault> {
         let request = self.head.saying(PayloadRequest { hash: self.hash, offset: range.start, end: range.end });
         let url = url(self.head.sender, Some(holder.key_id()), &holder.address, "/gossip/payload");
-        post(&self.peers.nodes, &url, json(&request.unnamed())?, PATIENCE).await
+        let body = json(&request.unnamed())?;
+        for _ in 0..BUSY_TRIES {
+            match post(&self.peers.nodes, &url, body.clone(), PATIENCE).await {
+                Err(CallFault::Busy) if is_patient => tokio::time::sleep(BUSY_PAUSE).await,
+                answer => return answer,
+            }
+        }
+        Err(CallFault::Busy)
     }
 }

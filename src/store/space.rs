@@ -170,7 +170,7 @@ impl Shared {
     }
 
     /// Waits until the writer has removed the excess, or finds that writes pin the rest of the cache.
-    async fn make_way(&self) -> io::Result<()> {
+    pub(crate) async fn make_way(&self) -> io::Result<()> {
         let mut before = None;
         while self.excess() > 0 && before.replace(self.kept_and_cached()) != before {
             self.queue.ask(Request::MakeWay).await.map_err(io::Error::other)?;

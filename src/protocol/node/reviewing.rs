@@ -143,6 +143,10 @@ impl<S: Store> Node<S> {
         }
         // A payload that no trusted node keeps is in danger, or its size is a lie. It neither waits nor delays others.
         let is_paced = holders.iter().any(|id| self.membership.trusts(*id));
+        // If no transfer is planned, the turns taken so far were those of repairs that were called off.
+        if self.transfers.count() == 0 {
+            self.placing.next_repair = self.placing.next_repair.min(now.instant + LONGEST_TURN);
+        }
         let at = if is_paced { self.placing.next_repair.max(now.instant) } else { now.instant };
         holders.shuffle(&mut self.rng);
         let candidates: Vec<NodeId> = self.names(payload)?.into_iter().chain(holders).collect();

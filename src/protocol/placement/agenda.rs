@@ -39,7 +39,10 @@ pub(crate) struct Agenda {
 impl Agenda {
     /// Something has happened to a payload, so it is reviewed soon.
     pub(crate) fn note(&mut self, hash: ContentHash, now: Instant) {
-        self.list(hash, 0, now + FIRST_PAUSE);
+        // Frequent writes of the same bytes must not postpone their review.
+        let soon = now + FIRST_PAUSE;
+        let at = self.due.remove(hash).map_or(soon, |due| due.min(soon));
+        self.list(hash, 0, at);
     }
 
     /// The same without a pause.
@@ -127,5 +130,18 @@ impl Agenda {
     /// When the next review is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         [self.behind.map(|_| Instant(0)), self.next_sweep, self.due.first()].into_iter().flatten().min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_note_does_not_postpone_a_review() {
+        let (mut agenda, hash) = (Agenda::default(), ContentHash::of(b"a"));
+        agenda.note(hash, Instant(0));
+        agenda.note(hash, Instant(0) + FIRST_PAUSE / 2);
+        assert_eq!(agenda.take_due(Instant(0) + FIRST_PAUSE, 1), [hash].into());
     }
 }
