@@ -202,6 +202,10 @@ fn find(folder: &Folder, database: &Database, options: &Options, hasher: &ItemHa
         // The last slots may be in the journal. Its rows are whole values, so it does no harm that it keeps them too.
         change(database, Durability::Immediate, |transaction| rows.put_into(transaction).and_then(|()| older::chain(transaction)))?;
     }
+    // This comes last, because the steps above know a format by the tables that it lacks.
+    if !lacks_names && tables::any_lacks(database)? {
+        change(database, Durability::Immediate, tables::make)?;
+    }
     let recent = Recent::of(rows, journal.sequence());
     let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(database.begin_read()?)), hasher)?;
     let mut found = FolderContent { journal, bytes, recent, damaged: damaged.len(), summary };

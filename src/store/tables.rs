@@ -55,6 +55,11 @@ macro_rules! tables {
             Ok(())
         }
 
+        /// Whether a table does not exist, as in the folder of an earlier release.
+        pub(super) fn any_lacks(database: &redb::Database) -> Result<bool, Error> {
+            Ok($(super::older::lacks(database, $name)?)||*)
+        }
+
         /// Puts rows into a table. They come in the order of their keys.
         pub(super) fn put(number: u8, transaction: &WriteTransaction, rows: &mut dyn Iterator<Item = Row>) -> Result<(), Error> {
             match number {

@@ -264,6 +264,15 @@ mod tests {
         assert_eq!((fixture.store.list(&query).unwrap().entries.len(), fixture.store.usage()), (15, usage));
     }
 
+    #[tokio::test]
+    async fn a_folder_gets_the_tables_of_a_later_release() {
+        let (fixture, _) = blobs().await;
+        let transaction = fixture.store.shared.database.begin_write().unwrap();
+        transaction.delete_table(tables::OBJECTS.definition).unwrap();
+        transaction.commit().unwrap();
+        assert_eq!(fixture.after_a_crash().store.buckets(gossip_cdn_protocol::owner::OwnerId::FOUNDER, "", "", 1), Ok(vec![]));
+    }
+
     /// Checks that what a store returns for a blob and its bytes is right. It may also return nothing, or a fault.
     fn assert_nothing_wrong(store: &Store, expected: &[Record]) {
         for (n, record) in (0..).zip(expected) {
