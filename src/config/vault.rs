@@ -18,7 +18,7 @@ impl VaultConfig {
         let place = url.strip_prefix("s3://").map(|rest| rest.split_once('/').unwrap_or((rest, "")));
         let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
         let Some((bucket, prefix)) = place.filter(|(bucket, _)| is_name(bucket)) else {
-            return Err(ConfigError(format!("--payloads {url}: write it as s3://BUCKET/PREFIX")));
+            return Err(ConfigError("--payloads: write it as s3://BUCKET/PREFIX, and put the keys into the environment".into()));
         };
         if !cfg!(feature = "object-store") {
             return Err(ConfigError("--payloads is not in this build: build the program with `--features object-store`".into()));

@@ -172,6 +172,16 @@ async fn late_news_of_an_old_object_does_not_touch_a_new_copy() {
 }
 
 #[tokio::test]
+async fn the_same_bytes_again_keep_the_name_of_their_object() {
+    let scene = Scene::only_vaulted().await;
+    let names = scene.vault.names();
+    publish(&scene.fixture, 2, &scene.bytes).await;
+    scene.carry().await;
+    assert_eq!(scene.vault.names(), names);
+    assert!(scene.squeeze().await && scene.reads());
+}
+
+#[tokio::test]
 async fn both_queues_outlive_a_crash() {
     let (scene, other) = (Scene::only_vaulted().await, noise(100_000, 2));
     scene.delete().await;

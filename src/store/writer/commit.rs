@@ -315,7 +315,7 @@ impl<'pins> Batch<'pins> {
             }
         } else {
             // The new file is known to be whole, and an older object is not.
-            self.withdraw(hash, size)?;
+            self.send_again(hash, size)?;
             self.newly_kept.push(hash);
         }
         if is_here {

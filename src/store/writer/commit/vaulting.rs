@@ -63,6 +63,15 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Queues a vaulted payload again. Its object keeps its name, because backups of the data folder have that name.
+    pub(super) fn send_again(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+        let Some(serial) = self.take(tables::VAULTED, hash)? else { return Ok(()) };
+        self.vault().bytes -= size;
+        self.vault().unsent_bytes += size;
+        self.rows.insert(tables::UNSENT, &hash.0, serial);
+        self.unmark_spare(hash)
+    }
+
     /// Dooms the object of a payload. An unsent one may exist too, if a crash came before its commit.
     pub(super) fn withdraw(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let serial = if let Some(serial) = self.take(tables::UNSENT, hash)? {
