@@ -769,7 +769,12 @@ mod tests {
         for argument in
             Cli::command().get_arguments().filter(|argument| !["help", "restored", "new_key"].contains(&argument.get_id().as_str()))
         {
-            let name = format!("GOSSIP_CDN_{}", argument.get_id().as_str().to_uppercase());
+            let name = match argument.get_id().as_str() {
+                "s3_key" => "AWS_ACCESS_KEY_ID".to_owned(),
+                "s3_secret" => "AWS_SECRET_ACCESS_KEY".to_owned(),
+                "s3_bucket" => "S3_BUCKET".to_owned(),
+                other => format!("GOSSIP_CDN_{}", other.to_uppercase()),
+            };
             assert_eq!(argument.get_env().and_then(|name| name.to_str()), Some(name.as_str()));
         }
     }

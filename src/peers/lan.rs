@@ -147,7 +147,14 @@ mod tests {
     fn heartbeat() -> Heartbeat {
         let key = PublicKey([3; 32]);
         let id = NodeId::from_public_key(&key.0);
-        Heartbeat { version: 1, cluster: "c".into(), id, incarnation: 1, address: "http://127.0.0.1:1".into(), key }
+        Heartbeat {
+            version: gossip_cdn_protocol::wire::VERSION,
+            cluster: "c".into(),
+            id,
+            incarnation: 1,
+            address: "http://127.0.0.1:1".into(),
+            key,
+        }
     }
 
     #[tokio::test]

@@ -31,7 +31,7 @@ fn a_message_of_another_cluster_or_version_is_refused_as_that_whatever_its_body(
         unknown["b"] = body;
         let answer = bootstrap.join(&unknown);
         assert_eq!(refused(&answer, &bootstrap), (426, "version".to_owned()));
-        assert_eq!(answer.header("upgrade"), "gossip-cdn/1");
+        assert_eq!(answer.header("upgrade"), "gossip-cdn/2");
     }
 }
 
