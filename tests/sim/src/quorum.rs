@@ -118,6 +118,8 @@ impl History {
 pub(crate) struct Quorums {
     nodes: BTreeMap<NodeId, Memory>,
     histories: BTreeMap<Founding, History>,
+    /// What nodes had when they left a history for another. Their last answers may still be on the way.
+    left: BTreeMap<(NodeId, Founding), Memory>,
 }
 
 impl Quorums {
@@ -143,7 +145,8 @@ impl Quorums {
         if let HistoryChange::Join(founding) = change {
             let history = self.histories.entry(*founding).or_default();
             history.epochs.insert(1, founding.epoch());
-            self.nodes.insert(node, Memory { founding: Some(*founding), epoch: 1, ..Memory::default() });
+            let before = self.nodes.insert(node, Memory { founding: Some(*founding), epoch: 1, ..Memory::default() });
+            self.left.extend(before.and_then(|memory| Some(((node, memory.founding?), memory))));
             return Ok(());
         }
         let memory = self.nodes.entry(node).or_default();
@@ -181,7 +184,7 @@ impl Quorums {
             history.on_decided(slot, batch)?;
             let left = history.epoch_of(slot);
             if behind.number > left {
-                let has = |voter, id| self.nodes.get(&voter).is_some_and(|memory| memory.has(id));
+                let has = |voter, id| self.left.get(&(voter, founding)).or(self.nodes.get(&voter)).is_some_and(|memory| memory.has(id));
                 let unsettled = history.epochs.get(&left).and_then(|epoch| history.unsettled(epoch, has));
                 if let Some(id) = unsettled {
                     return Err(format!("an epoch behind {left}, which is not settled: no majority of it has {id}"));
