@@ -94,7 +94,9 @@ impl<S: Store> Node<S> {
     /// Marks the offers of the nodes that have been away for too long. Returns whether there were any.
     fn pass_over_absent(&mut self, now: Now) -> bool {
         let (away, mut any) = (Duration::from_secs(self.settings().away.into()), false);
-        for (id, _) in self.placing.absent.iter().filter(|(_, since)| now.instant.since(**since) >= away) {
+        // A restored node, or one with a new disk, has another id at the same address. The earlier one will not return.
+        let is_replaced = |id: NodeId| self.membership.member(id).is_some_and(|member| member.address == self.membership.me().address);
+        for (id, _) in self.placing.absent.iter().filter(|(id, since)| now.instant.since(**since) >= away || is_replaced(**id)) {
             if let Some(offer) = self.placing.layout.offers.get_mut(id).filter(|_| !self.membership.is_live(*id)) {
                 (offer.away, any) = (true, true);
             }
