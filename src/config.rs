@@ -6,6 +6,8 @@
 //! 3. A key of the file has the name of its flag, with `_` for `-`; a flag that may be given several times is a list
 //!    there.
 
+mod demo;
+mod flags;
 mod hosts;
 mod lan;
 mod size;
@@ -15,12 +17,10 @@ mod vault;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 use std::{fmt, io};
 
 use clap::Args;
-use clap::builder::BoolishValueParser;
 use gossip_cdn_protocol::admission::{self, Invitation};
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
@@ -29,7 +29,6 @@ use gossip_cdn_protocol::placement::layout::{CopyCount, MAX_ZONE, PlacementConfi
 use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
-use serde::{Deserialize, Deserializer};
 
 pub use self::vault::VaultConfig;
 use crate::acme::{self, AcmeSettings};
@@ -37,6 +36,9 @@ use crate::http::{
     self, Audience,
     patience::{CLIENT_IDLE, CLIENT_RATE, Patience},
 };
+pub use demo::DemoConfig;
+pub use flags::NodeArgs;
+use flags::read_file;
 pub use lan::LanSetting;
 pub use size::Size;
 pub use span::Span;
@@ -73,170 +75,6 @@ const CLUSTER_MOST: usize = 100;
 const CLIENT_IDLE_MOST: u64 = 3600;
 /// Highest speed that can be demanded of a client, in bytes a second. More would cut off honest clients far away.
 const CLIENT_RATE_MOST: Size = Size(1 << 20);
-
-/// Flags of `gossip-cdn node`, and their environment variables. The configuration file has the same settings, except
-/// those that make sense for a single start only.
-#[derive(Debug, Clone, Default, Args, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct NodeArgs {
-    /// TOML file with any of these settings: a key has its flag's name, with _ for -
-    #[serde(skip)]
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG")]
-    config: Option<PathBuf>,
-    /// Address and port to listen on; port 0 takes a free one [default: 127.0.0.1:7701]
-    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen)]
-    listen: Option<SocketAddr>,
-    /// Data folder, made if it is not there [default: ./gossip-cdn-data/node-<port>]
-    #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA")]
-    data: Option<PathBuf>,
-    /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_BOOTSTRAP", value_delimiter = ',')]
-    bootstrap: Vec<String>,
-    /// Found a closed network: only nodes that this one invites can join it (see `gossip-cdn invite`)
-    #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new())]
-    closed: bool,
-    /// Join a closed network: the text that `gossip-cdn invite` prints, a file with it, or - for standard input.
-    /// Needed at the first start
-    #[arg(long, value_name = "INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true)]
-    join: Option<String>,
-    /// Use no bootstrap node; known members and introductions by hand (POST /members) still work
-    #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new())]
-    no_bootstrap: bool,
-    /// Base URL under which other nodes reach this one [default: from --listen]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ADVERTISE")]
-    advertise: Option<String>,
-    /// Public base URL of this node, such as https://files.example.org of a proxy: links use it, and its page may
-    /// upload [default: the address that each client uses]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PUBLIC_URL")]
-    public_url: Option<String>,
-    /// Certificate for clients that speak https://, as PEM with those of its authorities; used again when it changes.
-    /// Needs --tls-key
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_CERT")]
-    tls_cert: Option<PathBuf>,
-    /// Key of that certificate, as PEM
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_KEY")]
-    tls_key: Option<PathBuf>,
-    /// Get a certificate for this host name and renew it; port 443 of the name must lead to this node. This accepts the
-    /// authority's terms of service
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME")]
-    tls_name: Option<String>,
-    /// ACME directory of the authority for --tls-name [default: that of Let's Encrypt]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ACME_DIRECTORY")]
-    acme_directory: Option<String>,
-    /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_CLUSTER")]
-    cluster: Option<String>,
-    /// Exchange heartbeats on the local network, to a group or broadcast address with its port; needs --cluster
-    /// [default address: 239.255.77.1:7799]
-    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LAN", num_args = 0..=1, default_missing_value = "true")]
-    #[serde(deserialize_with = "as_flag")]
-    lan: Option<LanSetting>,
-    /// Found a message history if the node belongs to none; for one node of a new network
-    #[arg(long, env = "GOSSIP_CDN_FOUND", value_parser = BoolishValueParser::new())]
-    found: bool,
-    /// Most nodes that vote on messages, 1 to 7: more voters survive more failures, fewer send fewer messages; the same
-    /// on all nodes [default: 7]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_VOTERS")]
-    voters: Option<usize>,
-    /// Host name that requests may use, besides IP addresses, localhost and the advertised name. With =BUCKET, the name
-    /// shows that bucket as a web site, and nothing else. May be given several times
-    #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
-    host: Vec<String>,
-    /// Origin of other web pages that may write here, such as https://example.org; may be given several times
-    #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',')]
-    allow_origin: Vec<String>,
-    /// File with a token that has all rights [default: anybody may write in an open network, clients on the node's machine
-    /// in a closed one]
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_WRITE_TOKEN")]
-    write_token: Option<PathBuf>,
-    /// Access key with which S3 clients have all rights; the same on all nodes. Needs its secret
-    #[arg(long, value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
-    s3_key: Option<String>,
-    /// Secret of that key. Prefer the variable or the file: other users of this machine can read flags
-    #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
-    s3_secret: Option<String>,
-    /// Bucket that the node makes when an S3 client first uses it
-    #[arg(long, value_name = "NAME", env = "S3_BUCKET")]
-    s3_bucket: Option<String>,
-    /// In a closed network: blobs, too, need a token or a shared link. Set it on every node
-    #[arg(long, env = "GOSSIP_CDN_PRIVATE", value_parser = BoolishValueParser::new())]
-    private: bool,
-    /// In a closed network: anybody may list and read, and also write and delete unless there is a --write-token
-    #[arg(long, env = "GOSSIP_CDN_OPEN_CLIENTS", value_parser = BoolishValueParser::new())]
-    open_clients: bool,
-    /// In a closed network: take tokens that come by plain HTTP from public addresses, where others can read them
-    #[arg(long, env = "GOSSIP_CDN_PLAIN_TOKENS", value_parser = BoolishValueParser::new())]
-    plain_tokens: bool,
-    /// The data folder is a copy or came from a backup: keep the blobs, take a new key. For a single start
-    #[serde(skip)]
-    #[arg(long)]
-    restored: bool,
-    /// Replace the key of this member of a closed network. It keeps its id, its vote and its blobs. For a single start
-    #[serde(skip)]
-    #[arg(long, conflicts_with = "restored")]
-    new_key: bool,
-    /// Largest blob that the node accepts [default: 64GiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_MAX_BLOB")]
-    #[serde(deserialize_with = "as_flag")]
-    max_blob: Option<Size>,
-    /// Most uploads at the same time [default: 256]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_MAX_UPLOADS")]
-    max_uploads: Option<usize>,
-    /// Seconds that a client may stall in a download or an upload [default: 30]
-    #[arg(long, value_name = "SECONDS", env = "GOSSIP_CDN_CLIENT_IDLE")]
-    client_idle: Option<u64>,
-    /// Bytes a second that an upload must bring on average, or the client counts as idle; 0 for no minimum [default:
-    /// 240]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CLIENT_RATE")]
-    #[serde(deserialize_with = "as_flag")]
-    client_rate: Option<Size>,
-    /// Disk space that uploads, messages and data from other nodes leave free [default: 5 % of the disk or 1GiB,
-    /// whichever is smaller]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RESERVE")]
-    #[serde(deserialize_with = "as_flag")]
-    reserve: Option<Size>,
-    /// Most bytes of blobs on this node, its cache included; 0 drains it [default: the disk less the reserve]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE")]
-    #[serde(deserialize_with = "as_flag")]
-    space: Option<Size>,
-    /// Keep large blobs in an object store, as s3://BUCKET/PREFIX; the disk becomes its cache. The AWS_ variables give
-    /// endpoint, region and credentials
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS")]
-    payloads: Option<String>,
-    /// Nodes of one zone may fail together, so the copies of a blob go to different zones [default: a zone of its own]
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE")]
-    #[serde(deserialize_with = "as_flag")]
-    zone: Option<String>,
-    /// How many nodes keep each blob, or all, if this node founds a network; later see `gossip-cdn settings` [default: 3]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_COPIES")]
-    #[serde(deserialize_with = "as_flag")]
-    copies: Option<CopyCount>,
-    /// Bytes a second with which the node takes copies over from others, on average; 0 for no limit [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_REPAIR_RATE")]
-    #[serde(deserialize_with = "as_flag")]
-    repair_rate: Option<Size>,
-    /// Time between scrubs, which read and check every payload of the node; 0 for scrubs on request only [default: 30d]
-    #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_SCRUB_INTERVAL")]
-    #[serde(deserialize_with = "as_flag")]
-    scrub_interval: Option<Span>,
-    /// Most bytes that a scrub reads in a second [default: 16MiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SCRUB_RATE")]
-    #[serde(deserialize_with = "as_flag")]
-    scrub_rate: Option<Size>,
-    /// Memory for the database's pages; files that are read often take half as much again [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CACHE")]
-    #[serde(deserialize_with = "as_flag")]
-    cache: Option<Size>,
-    /// Threads that serve HTTP [default: one for each processor]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_WORKERS")]
-    workers: Option<usize>,
-    /// Format of the log on standard error [default: pretty]
-    #[arg(long, value_name = "FORMAT", env = "GOSSIP_CDN_LOG_FORMAT")]
-    log_format: Option<LogFormat>,
-    /// Filter of the log, such as warn, or info,gossip_cdn=debug [default: info]
-    #[arg(long, value_name = "FILTER", env = "GOSSIP_CDN_LOG")]
-    log: Option<String>,
-}
 
 /// A setting that cannot be used: one sentence that names the flag and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -501,27 +339,6 @@ impl NodeConfig {
     }
 }
 
-/// The configuration of a demo: the flags of `gossip-cdn demo`. The environment variables are for a node and do not
-/// apply.
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct DemoConfig {
-    /// Number of nodes
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
-    pub nodes: u16,
-    /// Port of the bootstrap node; the nodes take the next ones. 0 takes free ports
-    #[arg(long, value_name = "PORT", default_value_t = 7700)]
-    pub base_port: u16,
-    /// Folder for all data; with the same folder, the demo continues where it stopped
-    #[arg(long, value_name = "DIR", default_value = "gossip-cdn-data")]
-    pub data: PathBuf,
-    /// Format of the log on standard error
-    #[arg(long, value_name = "FORMAT", default_value = "pretty")]
-    pub log_format: LogFormat,
-    /// Filter of the log, such as info, or info,gossip_cdn=debug
-    #[arg(long, value_name = "FILTER", default_value = "warn")]
-    pub log: String,
-}
-
 /// A bootstrap node, and the log of its process.
 #[derive(Debug, Args)]
 pub struct BootstrapConfig {
@@ -540,46 +357,6 @@ impl BootstrapConfig {
     /// Checks the names, by the rules for nodes.
     pub fn check(&self) -> Result<(), ConfigError> {
         check_names(&self.node.cluster, &self.node.hosts)
-    }
-}
-
-impl DemoConfig {
-    /// Checks what a range alone cannot express.
-    pub fn check(&self) -> Result<(), ConfigError> {
-        let Self { nodes, base_port, .. } = self;
-        match base_port.checked_add(*nodes) {
-            Some(_) => Ok(()),
-            None => Err(ConfigError(format!("--base-port {base_port} leaves no room for {nodes} nodes below 65536: choose a smaller one"))),
-        }
-    }
-
-    /// The bootstrap node.
-    pub fn bootstrap(&self) -> gossip_cdn_bootstrap::Config {
-        gossip_cdn_bootstrap::Config::new(self.listen(0), self.data.join("bootstrap"))
-    }
-
-    /// The nodes; `bootstrap` is the address of the bootstrap node.
-    pub fn nodes(&self, bootstrap: SocketAddr) -> impl Iterator<Item = NodeConfig> + '_ {
-        (1..=self.nodes).map(move |number| NodeConfig {
-            listen: self.listen(number),
-            data: Some(self.data.join(format!("node-{number}"))),
-            bootstrap: vec![format!("http://{bootstrap}")],
-            bootstrap_unsaid: false,
-            // One node founds the message history. After a restart the nodes continue it.
-            found: number == 1,
-            bucket: Some("demo".into()),
-            // All of them share one machine.
-            cache_bytes: 16 << 20,
-            workers: Some(2),
-            log_format: self.log_format,
-            log: self.log.clone(),
-            ..NodeConfig::default()
-        })
-    }
-
-    fn listen(&self, number: u16) -> SocketAddr {
-        let port = if self.base_port == 0 { 0 } else { self.base_port.saturating_add(number) };
-        (Ipv4Addr::LOCALHOST, port).into()
     }
 }
 
@@ -602,10 +379,6 @@ fn audience(private: bool, open_clients: bool) -> Result<Audience, ConfigError> 
         (false, true) => Ok(Audience::Everybody),
         (false, false) => Ok(Audience::Links),
     }
-}
-
-fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| "write address and port such as 127.0.0.1:7701, or 0.0.0.0:7701 for all addresses".into())
 }
 
 /// The bootstrap nodes from the strongest layer that has `bootstrap` or `no_bootstrap`; `None` if none has.
@@ -679,24 +452,6 @@ fn within<T: PartialOrd + Copy + fmt::Display>(flag: &str, value: T, least: T, m
         return Ok(value);
     }
     Err(ConfigError(format!("{flag} is {value} but must lie between {least} and {most}: change it")))
-}
-
-/// Reads the configuration file.
-fn read_file(path: &Path) -> Result<NodeArgs, ConfigError> {
-    let bad = |what: String| ConfigError(format!("--config {}: {what}; correct the file or leave the flag out", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
-    toml::from_str(&text).map_err(|error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        let line = before.matches('\n').count() + 1;
-        bad(format!("line {line}: {}", error.message().replace('\n', ", ")))
-    })
-}
-
-/// Parses a value of the file like the flag's text. It may be a string, a number or `true`.
-fn as_flag<'de, D: Deserializer<'de>, T: FromStr<Err: fmt::Display>>(deserializer: D) -> Result<Option<T>, D::Error> {
-    let value = serde_json::Value::deserialize(deserializer)?;
-    let text = value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
-    text.parse().map(Some).map_err(serde::de::Error::custom)
 }
 
 /// Reads the token from a file of one line. It is not a flag, because other users can read the arguments of a process.
@@ -907,16 +662,5 @@ mod tests {
         }
         std::fs::write(&path, "nothing").unwrap();
         assert!(invitation(path.to_str().unwrap()).is_err() && invitation("gcdn1x").is_err() && invitation("/none").is_err());
-    }
-
-    #[test]
-    fn a_demo_has_its_ports_in_a_row() {
-        let demo = |base_port| DemoConfig { nodes: 2, base_port, data: "d".into(), log_format: LogFormat::Pretty, log: "warn".into() };
-        let nodes: Vec<_> = demo(7700).nodes(([127, 0, 0, 1], 7700).into()).collect();
-        assert_eq!(nodes.iter().map(|node| node.listen.port()).collect::<Vec<_>>(), [7701, 7702]);
-        assert_eq!(nodes[1].data.as_deref(), Some(Path::new("d/node-2")));
-        assert_eq!(nodes[0].bootstrap, [BOOTSTRAP]);
-        assert!(demo(7700).check().is_ok() && demo(65_534).check().is_err());
-        assert!(demo(0).nodes(([127, 0, 0, 1], 1).into()).all(|node| node.listen.port() == 0));
     }
 }

@@ -21,6 +21,7 @@ mod placing;
 mod promises;
 mod rot;
 mod swarm;
+mod transfers;
 
 pub use folders::Again;
 pub use model::{Model, Settings};

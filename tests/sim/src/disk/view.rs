@@ -1,0 +1,145 @@
+//! What the core reads of a simulated disk: only the committed state.
+
+use std::cell::RefCell;
+use std::ops::Bound;
+use std::rc::Rc;
+
+use gossip_cdn_protocol::conditional::{Decision, Subject};
+use gossip_cdn_protocol::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::history::chain::Link;
+use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
+use gossip_cdn_protocol::history::message::{Message, MessageId};
+use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
+use gossip_cdn_protocol::item::{Item, KeyHash, RecordKey};
+use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::placement::layout::Layout;
+use gossip_cdn_protocol::records::first_key;
+use gossip_cdn_protocol::store::Missing;
+use gossip_cdn_protocol::{ContentHash, Record, Store, StoreFault};
+
+use super::Platter;
+use crate::plant::Plant;
+
+/// The core's view of a disk.
+#[derive(Debug, Clone)]
+pub(crate) struct View(pub(super) Rc<RefCell<Platter>>);
+
+impl Store for View {
+    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault> {
+        Ok(self.0.borrow().decisions.get(&subject).copied())
+    }
+
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+        Ok(self.0.borrow().ledger.clone())
+    }
+
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+        Ok(self.0.borrow().lookup(key))
+    }
+
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+        let platter = self.0.borrow();
+        Ok(platter.items(first_key(hash)).map(|(key, _)| key).take_while(|key| key.hash == hash).collect())
+    }
+
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+        let platter = self.0.borrow();
+        Ok(platter.items(from).take(limit).collect())
+    }
+
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+        let platter = self.0.borrow();
+        Ok(platter.rows.contains_key(&hash) || platter.plant == Some(Plant::HoldsEverything))
+    }
+
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault> {
+        let platter = self.0.borrow();
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        Ok(platter.missing.range((from, Bound::Unbounded)).take(limit).map(|(_, missing)| missing.clone()).collect())
+    }
+
+    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+        let platter = self.0.borrow();
+        Ok(platter.owners.get(&hash).into_iter().flat_map(|(_, keys)| keys).filter(|key| key.hash >= from).take(limit).copied().collect())
+    }
+
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+        let platter = self.0.borrow();
+        Ok(platter.rows.get(&hash).map(|size| LocalCopy { size: *size, is_kept: !platter.cache.contains(&hash) }))
+    }
+
+    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+        Ok(self.0.borrow().names(hash))
+    }
+
+    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        Ok(self.0.borrow().owners.range((from, Bound::Unbounded)).take(limit).map(|(hash, _)| *hash).collect())
+    }
+
+    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        Ok(self.0.borrow().damaged.iter().take(limit).copied().collect())
+    }
+
+    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+        Ok(self.0.borrow().awaits(hash))
+    }
+
+    fn space(&self) -> Space {
+        self.0.borrow().space()
+    }
+
+    fn layout(&self) -> Result<Layout, StoreFault> {
+        Ok(self.0.borrow().layout.clone())
+    }
+
+    fn payload_bytes(&self) -> Result<u64, StoreFault> {
+        Ok(self.0.borrow().payload_bytes)
+    }
+
+    fn has_room(&self, _: usize) -> bool {
+        !self.0.borrow().is_short
+    }
+
+    fn is_behind(&self) -> bool {
+        self.0.borrow().is_short
+    }
+
+    fn history(&self) -> &dyn HistoryStore {
+        self
+    }
+}
+
+impl HistoryStore for View {
+    fn remembered(&self) -> Result<Remembered, StoreFault> {
+        self.0.borrow().history.remembered()
+    }
+
+    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault> {
+        self.0.borrow().history.slots(from, limit)
+    }
+
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault> {
+        self.0.borrow().history.link(slot)
+    }
+
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault> {
+        self.0.borrow().history.ballot(slot)
+    }
+
+    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault> {
+        self.0.borrow().history.places(from, limit)
+    }
+
+    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreFault> {
+        self.0.borrow().history.place(id)
+    }
+
+    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreFault> {
+        self.0.borrow().history.message(id)
+    }
+
+    fn first_index_after(&self, slot: u64) -> Result<u64, StoreFault> {
+        self.0.borrow().history.first_index_after(slot)
+    }
+}

@@ -1,0 +1,150 @@
+//! Carries payloads from a holder's disk to the disk of the host that fetches them.
+
+use gossip_cdn_protocol::io::{Fetch, FetchFault, TransferId};
+use gossip_cdn_protocol::transfer::{MAX_RUNNING, MAX_RUNNING_PER_PEER};
+use gossip_cdn_protocol::{ContentHash, Input};
+use rand::RngExt;
+
+use super::host::Landing;
+use super::{Arrived, Event, FETCH_TIMEOUT, Life, World};
+use crate::disk::Bytes;
+use crate::faults::FaultKind;
+use crate::network::{Half, Parcel};
+use crate::plant::Plant;
+use crate::transcript;
+
+impl World {
+    pub(super) fn fetch(&mut self, number: usize, fetch: Fetch) {
+        let to = self.addresses.get(&fetch.from.address).copied();
+        if self.transcript.is_on() {
+            let wants: Vec<String> = fetch.wants.iter().map(|missing| transcript::hash(missing.hash)).collect();
+            let whom = to.map_or_else(|| "nowhere".into(), |to| format!("n{to}"));
+            self.note(Some(number), format_args!("-> {whom}  fetch [{}]", wants.join(" ")));
+        }
+        let host = &mut self.hosts[number];
+        for wanted in &fetch.wants {
+            let twice = host.landings.values().any(|landing| landing.results.iter().any(|(hash, _)| *hash == wanted.hash));
+            self.checker.require(!twice, || format!("n{number} fetches {} twice at once", wanted.hash));
+        }
+        let life = host.this_life();
+        let silence = fetch.wants.iter().map(|missing| (missing.hash, Arrived::Unreachable)).collect();
+        let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchFault::Unreachable))).collect();
+        host.fetches.insert(fetch.transfer);
+        host.landings.insert(fetch.transfer, Landing { from: fetch.from.id, open: 0, cache: fetch.cache.clone(), results });
+        let from_there = host.landings.values().filter(|landing| landing.from == fetch.from.id).count();
+        let bounded = host.landings.len() <= MAX_RUNNING && from_there <= MAX_RUNNING_PER_PEER;
+        self.checker.require(bounded, || format!("n{number} runs more transfers at once than it says it does"));
+        self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: life, transfer: fetch.transfer, results: silence });
+        let Some(to) = to else { return };
+        if let Some(at) =
+            self.network.carry(Parcel { from: number, to, half: Half::Request, bytes: 0 }, self.now, &mut self.rng, &mut self.tally)
+        {
+            self.at(at, Event::Serve { from: to, to: life, fetch });
+        }
+    }
+
+    /// A holder reads the payloads that it was asked for.
+    pub(super) fn serve(&mut self, from: usize, to: Life, fetch: &Fetch) {
+        if self.hosts[from].core.is_none() {
+            return;
+        }
+        let lies = self.hosts[from].lies || self.attacks(from, to.0);
+        let breaks = self.plan.has(FaultKind::BrokenTransfer) && !self.healing && self.rng.random_ratio(1, 8);
+        let whole = if breaks { self.rng.random_range(0..fetch.wants.len()) } else { fetch.wants.len() };
+        let short = breaks && self.rng.random_bool(0.5);
+        let mut results = Vec::with_capacity(fetch.wants.len());
+        let mut total = 0;
+        for (n, missing) in fetch.wants.iter().enumerate() {
+            self.look_at(from, missing.hash);
+            let arrived =
+                match self.hosts[from].disk.bytes(missing.hash).filter(|bytes| self.forger.is_none() || bytes.size == missing.size) {
+                    Some(bytes) if n == whole && short => Arrived::Short(bytes),
+                    _ if n >= whole => Arrived::Unreachable,
+                    None => Arrived::Absent,
+                    Some(bytes) if lies => {
+                        self.acted(FaultKind::WrongBytes);
+                        Arrived::Bytes(Bytes { seed: bytes.seed ^ 1 << 60, ..bytes })
+                    }
+                    Some(bytes) => Arrived::Bytes(bytes),
+                };
+            total += missing.size;
+            results.push((missing.hash, arrived));
+        }
+        if breaks {
+            self.acted(FaultKind::BrokenTransfer);
+        }
+        if let Some(at) =
+            self.network.carry(Parcel { from, to: to.0, half: Half::Answer, bytes: total }, self.now, &mut self.rng, &mut self.tally)
+        {
+            // If the network has no bandwidth set, ten bytes take a microsecond.
+            let took = if self.plan.weather.bandwidth.is_some() { 0 } else { total / 10 };
+            self.at(at + took, Event::Arrive { to, transfer: fetch.transfer, results });
+        }
+    }
+
+    pub(super) fn arrive(&mut self, to: Life, transfer: TransferId, results: Vec<(ContentHash, Arrived)>) {
+        if !self.lives(to) || !self.hosts[to.0].fetches.remove(&transfer) {
+            return;
+        }
+        let plant = self.settings.plant;
+        let from = self.hosts[to.0].landings.get(&transfer).and_then(|landing| landing.from);
+        let cache = self.hosts[to.0].landings.get(&transfer).map(|landing| landing.cache.clone()).unwrap_or_default();
+        let mut landing = Landing { from, ..Landing::default() };
+        for (hash, arrived) in results {
+            let full = self.hosts[to.0].full;
+            self.meter_payload(to.0, hash, arrived);
+            let result = match arrived {
+                Arrived::Bytes(bytes) if full || !self.hosts[to.0].disk.fits(bytes.size) => Err(FetchFault::Local),
+                Arrived::Bytes(_) if plant == Some(Plant::FetchedWithoutBytes) => Ok(()),
+                Arrived::Bytes(bytes) if bytes.hash() == hash || plant == Some(Plant::UnverifiedBytes) => {
+                    landing.open += 1;
+                    self.hosts[to.0].disk.queue_copy(hash, bytes, Some(transfer), cache.contains(&hash));
+                    Ok(())
+                }
+                Arrived::Short(bytes) if plant == Some(Plant::PartTakenForWhole) => {
+                    landing.open += 1;
+                    self.hosts[to.0].disk.queue_payload(hash, Bytes { size: bytes.size / 2, ..bytes }, Some(transfer));
+                    Ok(())
+                }
+                Arrived::Bytes(_) => Err(FetchFault::WrongBytes),
+                Arrived::Short(_) => Err(FetchFault::ShortBody),
+                Arrived::Absent => Err(FetchFault::Absent),
+                Arrived::Unreachable => Err(FetchFault::Unreachable),
+            };
+            landing.results.push((hash, result));
+        }
+        // This extra one lets a transfer end here too that brought nothing for the disk.
+        landing.open += 1;
+        self.hosts[to.0].landings.insert(transfer, landing);
+        self.sync(to.0);
+        self.landed(to.0, transfer);
+    }
+
+    /// Counts the bytes of a payload that arrived whole.
+    fn meter_payload(&mut self, number: usize, hash: ContentHash, arrived: Arrived) {
+        let Arrived::Bytes(bytes) = arrived else { return };
+        self.report.payload_received += bytes.size;
+        if bytes.hash() == hash && !self.hosts[number].disk.expects(hash) {
+            self.report.payload_stored += bytes.size;
+        }
+    }
+
+    /// A payload of a transfer is durable. When all are, the core gets the result.
+    pub(super) fn landed(&mut self, number: usize, transfer: TransferId) {
+        let Some(landing) = self.hosts[number].landings.get_mut(&transfer) else { return };
+        landing.open -= 1;
+        if landing.open > 0 {
+            return;
+        }
+        let Some(landing) = self.hosts[number].landings.remove(&transfer) else { return };
+        if self.transcript.is_on() {
+            let each = landing.results.iter().map(|(hash, result)| match result {
+                Ok(()) => transcript::hash(*hash),
+                Err(fault) => format!("{}:{fault:?}", transcript::hash(*hash)),
+            });
+            let text = each.collect::<Vec<_>>().join(" ");
+            self.note(Some(number), format_args!("has fetched [{text}]"));
+        }
+        self.input(number, Input::Fetched(transfer, landing.results));
+    }
+}
