@@ -107,6 +107,23 @@ pub struct Config {
     pub papers: Option<Credentials>,
 }
 
+impl Config {
+    /// A node of an open network that has no bootstrap node, sends no heartbeats and founds nothing.
+    pub fn new(cluster: &str, address: String) -> Self {
+        Self {
+            cluster: cluster.into(),
+            address,
+            bootstraps: vec![],
+            heartbeats: false,
+            placement: PlacementConfig::default(),
+            found: false,
+            standalone: false,
+            voters: crate::history::epoch::MAX_VOTERS,
+            papers: None,
+        }
+    }
+}
+
 /// The identity of a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Identity {

@@ -11,20 +11,12 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use super::{OpenError, Options, Reserve, Store, Stored, Writer};
+use super::{OpenError, Options, Store, Stored, Writer};
 
 pub(super) const CLUSTER: &str = "test";
 
 pub(super) fn options() -> Options {
-    Options {
-        cluster: CLUSTER.into(),
-        cache_bytes: 1 << 20,
-        reserve: Reserve::Bytes(0),
-        space: None,
-        fresh_key: [7; 32],
-        new_key: None,
-        entry: None,
-    }
+    Options::small(CLUSTER, [7; 32])
 }
 
 /// A store whose writer runs until the fixture is dropped.

@@ -165,6 +165,21 @@ pub struct Options {
     pub entry: Option<Entry>,
 }
 
+impl Options {
+    /// A store with a small cache, no reserve and no limit.
+    pub fn small(cluster: &str, fresh_key: [u8; 32]) -> Self {
+        Self {
+            cluster: cluster.into(),
+            cache_bytes: 1 << 20,
+            reserve: Reserve::Bytes(0),
+            space: None,
+            fresh_key,
+            new_key: None,
+            entry: None,
+        }
+    }
+}
+
 /// The identity of this node in one life.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {

@@ -102,17 +102,7 @@ mod tests {
 
     /// Node 1, alone, with its first heartbeat and exchange behind it.
     fn node() -> Node<MemoryStore> {
-        let config = Config {
-            cluster: "c".into(),
-            address: "http://127.0.0.1:1".into(),
-            bootstraps: vec![],
-            heartbeats: true,
-            standalone: false,
-            placement: Default::default(),
-            found: false,
-            voters: 7,
-            papers: None,
-        };
+        let config = Config { heartbeats: true, ..Config::new("c", "http://127.0.0.1:1".into()) };
         let identity = Identity { key: PublicKey([1; 32]), incarnation: 1 };
         let mut node =
             Node::new(config, identity, vec![], vec![], MemoryStore::default(), [0; 32], at(0)).expect("an empty disk can be read");

@@ -102,17 +102,7 @@ mod tests {
 
     /// Node 1 in its fourth life, which knows node 2.
     fn node() -> Node<MemoryStore> {
-        let config = Config {
-            cluster: "c".into(),
-            address: member(1, 4, 1).address,
-            bootstraps: vec!["http://b".into()],
-            heartbeats: false,
-            standalone: false,
-            placement: Default::default(),
-            found: false,
-            voters: 7,
-            papers: None,
-        };
+        let config = Config { bootstraps: vec!["http://b".into()], ..Config::new("c", member(1, 4, 1).address) };
         let identity = Identity { key: PublicKey([1; 32]), incarnation: 4 };
         Node::new(config, identity, vec![member(2, 1, 2)], vec![], MemoryStore::with_every_payload(), [0; 32], at(0))
             .expect("the disk can be read")

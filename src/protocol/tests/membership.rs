@@ -51,17 +51,7 @@ struct Played {
 impl Played {
     /// Node 1, which knows the nodes from 2 to `last`.
     fn knowing(last: u8) -> Self {
-        let config = Config {
-            cluster: "c".into(),
-            address: member(1).address,
-            bootstraps: vec![],
-            heartbeats: false,
-            standalone: false,
-            placement: Default::default(),
-            found: false,
-            voters: 7,
-            papers: None,
-        };
+        let config = Config::new("c", member(1).address);
         let identity = Identity { key: member(1).key, incarnation: 1 };
         let members = (2..=last).map(member).collect();
         let core = Node::new(config, identity, members, vec![], MemoryStore::default(), [7; 32], Now::default())

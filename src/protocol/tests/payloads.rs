@@ -82,17 +82,7 @@ impl Store for Bereft {
 
 /// How many different payloads a core asks another node for in ten seconds. The other node has one in `each`, or none.
 fn asked_for(each: Option<u64>) -> usize {
-    let config = Config {
-        cluster: "c".into(),
-        address: member(1).address,
-        bootstraps: vec![],
-        heartbeats: false,
-        standalone: false,
-        placement: Default::default(),
-        found: false,
-        voters: 7,
-        papers: None,
-    };
+    let config = Config::new("c", member(1).address);
     let identity = Identity { key: member(1).key, incarnation: 1 };
     let mut core = Node::new(config, identity, vec![member(2)], vec![], Bereft, [7; 32], Now::default()).expect("it can be read");
     let (mut asked, mut fetches): (BTreeSet<ContentHash>, Vec<Fetch>) = Default::default();

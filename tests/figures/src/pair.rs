@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gossip_cdn_cluster::Node;
-use gossip_cdn_store::{Options, Reserve, Store};
+use gossip_cdn_store::{Options, Store};
 use tempfile::TempDir;
 
 use crate::agreement::{acquainted, introduce, same_records};
@@ -35,16 +35,7 @@ impl Pair {
         let data = |number: usize| folder.path().join(number.to_string());
         let flags = |number: usize| if number == 0 { &["--found"][..] } else { &[] };
         // The first node has a known key, so that others can speak as that node.
-        let known = Options {
-            cluster: "gossip-cdn".into(),
-            cache_bytes: 1 << 20,
-            reserve: Reserve::Bytes(0),
-            space: None,
-            fresh_key: KEY,
-            new_key: None,
-            entry: None,
-        };
-        drop(Store::open(&data(0), known)?);
+        drop(Store::open(&data(0), Options::small("gossip-cdn", KEY))?);
         let nodes = places.all().iter().enumerate().map(|(number, place)| place.node(&data(number), flags(number)));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
         let mut clients = places.all().iter().map(|place| place.client()).collect::<Result<Vec<_>, _>>()?;

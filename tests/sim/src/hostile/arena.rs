@@ -274,18 +274,8 @@ impl Host {
         rng.fill_bytes(&mut key.0);
         rng.fill_bytes(&mut seed);
         let (incarnation, members, contacts) = disk.open();
-        let (cluster, bootstraps) = (CLUSTER.to_owned(), vec!["http://127.0.0.1:7700".to_owned()]);
-        let config = Config {
-            cluster,
-            address: address(number),
-            bootstraps,
-            heartbeats: false,
-            standalone: false,
-            placement: Default::default(),
-            found: false,
-            voters: 7,
-            papers: None,
-        };
+        let bootstraps = vec!["http://127.0.0.1:7700".to_owned()];
+        let config = Config { bootstraps, ..Config::new(CLUSTER, address(number)) };
         match Node::new(config, Identity { key, incarnation }, members, contacts, disk.view(), seed, now) {
             Ok(core) => Self { key, disk, core, asked: BTreeMap::new() },
             Err(fault) => panic!("a node cannot start from what lies have put on its disk: {fault}"),
