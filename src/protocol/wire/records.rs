@@ -15,7 +15,7 @@ pub struct Digest {
     /// Root of the record set.
     #[serde(rename = "r")]
     pub root: Root,
-    /// Fingerprint of the member list.
+    /// The fingerprints of member list and layout, joined by XOR.
     #[serde(rename = "m")]
     pub members: u64,
     /// Fingerprint of the message history; absent if the node belongs to none.
@@ -29,7 +29,7 @@ pub struct Digest {
 /// What differs from a digest; empty if all is equal and there are no grants.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
-    /// The answering node's fingerprint of the member list, if it differs.
+    /// The answering node's fingerprint of the member list, if that list or the layout differs.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub members: Option<u64>,
     /// The answering node's message history, if the fingerprints differ.
@@ -38,7 +38,7 @@ pub struct Compared {
     /// The fingerprint of the answering node's ledger, if that has entries and the caller has the same owner.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<u64>,
-    /// The fingerprint of the answering node's layout, unless that has the default settings.
+    /// The fingerprint of its layout in the same case, unless the layout has the default settings.
     #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<u32>,
     /// The answering node's root at the instant of the cells, if it differs.
