@@ -14,6 +14,7 @@
 
 mod admitting;
 mod commands;
+mod contributing;
 mod counting;
 mod deciding;
 mod exchanging;

@@ -94,6 +94,13 @@ pub struct Contribution {
     pub uses: u64,
 }
 
+impl Contribution {
+    /// Whether the guest uses more than it gives.
+    pub fn is_overdrawn(&self) -> bool {
+        self.uses > self.gives
+    }
+}
+
 /// Why a node refuses an upload although its disk has room. The texts are for clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoPlace {

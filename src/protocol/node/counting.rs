@@ -23,6 +23,8 @@ pub(super) struct Census {
     pub(super) payloads: Vec<Missing>,
     /// The peers whose answers are still to come.
     open: BTreeSet<NodeId>,
+    /// A call has failed.
+    pub(super) has_gaps: bool,
     /// What each peer that has answered keeps.
     pub(super) answers: BTreeMap<NodeId, Keeps>,
 }
@@ -68,6 +70,7 @@ impl<S: Store> Node<S> {
     pub(super) fn on_counted(&mut self, peer: NodeId, client: Option<ClientCall>, answer: Option<Keeps>) {
         if let Some(census) = self.placing.censuses.get_mut(&client) {
             census.open.remove(&peer);
+            census.has_gaps |= answer.is_none();
             census.answers.extend(answer.map(|keeps| (peer, keeps)));
         }
     }

@@ -1,6 +1,6 @@
 //! Merging the records of other nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{BlobId, NodeId};
 use crate::io::{Event, Outbox, Output};
@@ -124,9 +124,16 @@ impl<S: Store> Node<S> {
         changes: &[(RecordKey, Record, Record)],
         via: Via,
     ) -> Result<(), StoreFault> {
+        let mut uncounted = BTreeMap::<_, u64>::new();
         for (key, _, record) in changes {
             for version in record.versions() {
                 let Content::Payload(payload) = &version.content else { continue };
+                // This sum may be too large. The node looks again when the disk has counted these records.
+                let more = uncounted.entry(key.blob.owner()).or_default();
+                *more = more.saturating_add(payload.size);
+                if self.is_beyond_share(*key, *more) {
+                    continue;
+                }
                 // A newcomer takes its share by reviews, which know the holders and keep the repair rate.
                 if via == Via::Snapshot && self.placing.copies.is_some() || !self.is_keeper(payload.hash, payload.size) {
                     continue;

@@ -56,6 +56,12 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         self.placing.next_survey = now.instant + SURVEY_INTERVAL;
+        let overdrawn = self.overdrawn_guests();
+        if overdrawn != self.placing.overdrawn {
+            self.placing.overdrawn = overdrawn;
+            self.placing.agenda.sweep(now.instant);
+            self.list_sites(now);
+        }
         if self.renew_offer() | self.pass_over_absent(now) {
             self.announce_layout(now, None, out);
         } else if self.placing.members != Some(self.membership.fingerprint()) {
@@ -114,7 +120,8 @@ impl<S: Store> Node<S> {
         let mut sites: Vec<Site> = self.placing.layout.offers.iter().filter(|_| copies.is_some()).filter_map(site).collect();
         // A newcomer may hear of the members before their offers. It must not begin to fetch everything.
         let nodes = sites.len().max(self.membership.live_count() + 1);
-        let copies = copies.filter(|copies| nodes > *copies || sites.iter().any(|site| site.id == me && !site.offer.gives()));
+        let declines_some = !self.placing.overdrawn.is_empty() || sites.iter().any(|site| site.id == me && !site.offer.gives());
+        let copies = copies.filter(|copies| nodes > *copies || declines_some);
         sites.retain(|site| site.is_live || !site.offer.away);
 
         let placing = &mut self.placing;

@@ -78,7 +78,9 @@ impl<S: Store> Node<S> {
         claimants.shuffle(&mut self.rng);
         let of_owners: BTreeMap<_, _> = claimants.into_iter().map(|key| (key.blob.owner(), key)).collect();
         let trusted = [OwnerId::FOUNDER, self.membership.me().owner()].into_iter().find_map(|owner| of_owners.get(&Some(owner)).copied());
-        let any = of_owners.into_values().choose(&mut self.rng);
+        // An overdrawn guest must not hold back a payload of another one.
+        let (beyond, within): (Vec<_>, Vec<_>) = of_owners.into_values().partition(|key| self.is_beyond_share(*key, 0));
+        let any = within.into_iter().choose(&mut self.rng).or(beyond.first().copied());
         let Some(key) = trusted.or(any) else { return Ok(None) };
         let record = self.records.record(key)?;
         let named = record.versions().iter().filter_map(|version| version.content.payload()).filter(|payload| payload.hash == hash);

@@ -2,7 +2,7 @@
 //!
 //! While every node keeps everything, [`Placing::copies`] is `None`, and nothing here reads the store or calls a peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{ContentHash, NodeId};
 use crate::io::{Change, Outbox, Persist, Write};
@@ -33,6 +33,8 @@ pub(super) struct Placing {
     pub(super) sites: Vec<Site>,
     /// The fingerprint of the members from which the sites were derived.
     pub(super) members: Option<u64>,
+    /// The guests that were overdrawn at the last survey. A sweep follows each change.
+    pub(super) overdrawn: BTreeSet<OwnerId>,
     /// Since when this node has missed each site that is not live.
     pub(super) absent: BTreeMap<NodeId, Instant>,
     /// This node has no room for a payload that lacks copies. Its next offer makes the others look.
@@ -98,15 +100,6 @@ impl<S: Store> Node<S> {
         Ok(self.records.store().copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
-    /// What a guest gives, and what it uses if it publishes `more` bytes. `None` for the founder, and while all nodes
-    /// keep everything by the settings.
-    pub fn contribution(&self, guest: OwnerId, more: u64) -> Option<Contribution> {
-        let giving = || self.placing.sites.iter().filter(|site| site.offer.gives());
-        let copies = self.settings().copies.number().filter(|_| guest != OwnerId::FOUNDER)?.min(giving().count());
-        let gives = giving().filter(|site| site.owner == guest).map(|site| site.offer.space).fold(0, u64::saturating_add);
-        Some(Contribution { gives, uses: self.records.store().published(guest).saturating_add(more).saturating_mul(copies as u64) })
-    }
-
     /// Why the network does not take an upload at this node; `None` if it does.
     pub(super) fn lack_of_place(&self, write: &Write) -> Option<NoPlace> {
         let Change::Put(payload) = &write.change else { return None };
@@ -121,7 +114,7 @@ impl<S: Store> Node<S> {
                 return Some(NoPlace::NetworkFull(needed));
             }
         }
-        self.contribution(self.membership.me().owner(), payload.size).filter(|share| share.uses > share.gives).map(NoPlace::BeyondShare)
+        self.contribution(self.membership.me().owner(), payload.size).filter(Contribution::is_overdrawn).map(NoPlace::BeyondShare)
     }
 
     fn payload_of(&self, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreFault> {
@@ -152,6 +145,9 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         let Some(missing) = self.payload_of(key, version)? else { return Ok(()) };
+        if self.is_beyond_share(key, 0) {
+            return Ok(());
+        }
         match self.records.store().copy(missing.hash)? {
             None => _ = self.transfers.want(missing, &[from], None, now.instant),
             Some(copy) if copy.is_kept => {}

@@ -32,8 +32,10 @@ enum Verdict {
     Change(KeepingChange),
     /// Ask these keepers, and let go.
     Leave(Vec<NodeId>),
-    /// Wait until the keepers have it.
+    /// Look again later.
     Wait,
+    /// Forget it until its owner gives enough, so that a guest cannot fill the agenda.
+    Decline,
 }
 
 impl<S: Store> Node<S> {
@@ -89,11 +91,13 @@ impl<S: Store> Node<S> {
             let (hash, others, is_kept) = (payload.hash, census.keeping(payload.hash), self.keeps(payload.hash)?);
             let is_short = self.placing.copies.is_some_and(|copies| others.len() + usize::from(is_kept) < copies);
             match self.judge(payload, census, &others)? {
-                Verdict::Nothing if !is_short => {
+                Verdict::Nothing if is_short => {
+                    self.placing.needs_relief |= !is_kept && self.placing.agenda.reviews(hash) == Some(RELIEF_AT)
+                }
+                Verdict::Nothing | Verdict::Decline => {
                     self.settle_payload(hash, now);
                     continue;
                 }
-                Verdict::Nothing => self.placing.needs_relief |= !is_kept && self.placing.agenda.reviews(hash) == Some(RELIEF_AT),
                 Verdict::Wait => {}
                 Verdict::Fetch => self.plan_fetch(now, payload, others)?,
                 Verdict::Change(change) => keeping.push((hash, change)),
@@ -108,7 +112,7 @@ impl<S: Store> Node<S> {
     }
 
     /// `others` are the peers that keep the payload.
-    fn judge(&self, &Missing { hash, size, .. }: &Missing, census: &Census, others: &[NodeId]) -> Result<Verdict, StoreFault> {
+    fn judge(&self, &Missing { hash, size, key }: &Missing, census: &Census, others: &[NodeId]) -> Result<Verdict, StoreFault> {
         let (me, is_kept) = (self.id(), self.records.store().copy(hash)?.map(|copy| copy.is_kept));
         let mut keepers = vec![me];
         if let Some(copies) = self.placing.copies {
@@ -120,13 +124,18 @@ impl<S: Store> Node<S> {
         }
         let is_keeper = keepers.contains(&me);
         keepers.retain(|id| others.contains(id));
+        let has_trusted_copy = others.iter().any(|id| self.membership.trusts(*id));
         Ok(match (is_keeper, is_kept) {
+            (true, None | Some(false)) if !has_trusted_copy && self.is_beyond_share(key, 0) => {
+                let will_sweep = key.blob.owner().is_some_and(|owner| self.placing.overdrawn.contains(&owner));
+                if will_sweep && !census.has_gaps { Verdict::Decline } else { Verdict::Wait }
+            }
             (true, None) => Verdict::Fetch,
             (true, Some(false)) => Verdict::Change(KeepingChange::Keep),
             (false, Some(true)) if self.suffice(&keepers) => Verdict::Leave(keepers),
             (false, Some(true)) => Verdict::Wait,
             (false, None) if self.records.store().awaits(hash)? => {
-                if !self.transfers.is_coming(hash) && others.iter().any(|id| self.membership.trusts(*id)) {
+                if !self.transfers.is_coming(hash) && has_trusted_copy {
                     Verdict::Change(KeepingChange::Waive)
                 } else {
                     Verdict::Wait

@@ -155,7 +155,7 @@ impl<S: Store> Node<S> {
         for missing in page {
             // Payloads that are wanted already are skipped: a new candidate would end the pause of a want whose holders
             // are all away.
-            if !self.transfers.wants(missing.hash) {
+            if !self.transfers.wants(missing.hash) && !self.is_beyond_share(missing.key, 0) {
                 let origin = self.names(&missing)?;
                 self.transfers.want(missing, origin.as_slice(), None, now.instant);
             }

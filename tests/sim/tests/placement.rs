@@ -143,3 +143,44 @@ fn a_guest_neither_changes_the_settings_nor_gets_the_founders_last_copy() {
     world.run_for(seconds(60));
     assert_eq!((copies(&world), kept_at(&world, 0)), ((3, 3), BLOBS));
 }
+
+#[test]
+fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have() {
+    // With four copies, every node would keep everything.
+    for copies in [2, 4] {
+        let (mut world, guest) = (World::calm(1, false), OwnerId(7));
+        let [early, late] = [1, 2].map(|n| BlobId::random(guest, [n; 16]));
+        world.close();
+        (0..3).for_each(|_| _ = world.add());
+        world.give_to_guest([1], guest, false);
+        (0..2).for_each(|host| world.start(host));
+        world.set_copies(0, copies, 60);
+        world.run_for(seconds(15));
+        world.write(1, Wish::put(Some(early), 1, 1000));
+        world.give(1, 3000);
+        world.run_for(seconds(5));
+
+        // The guest raises its space for one upload, and the founder never hears of that.
+        let cut = world.split([1]);
+        world.give(1, 9000);
+        world.run_for(seconds(2));
+        world.write(1, Wish::put(Some(late), 2, 1000));
+        world.give(1, 3000);
+        world.run_for(seconds(15));
+        world.mend(cut);
+        world.start(2);
+        world.run_for(seconds(60));
+        assert_eq!((world.keeping(late), world.record(0, late).versions().len()), (vec![1], 1), "{copies}");
+        world.drain(0, true);
+        world.run_for(seconds(30));
+        assert!(world.keeping(early).contains(&2));
+
+        // The space of a draining node still counts.
+        world.drain(1, true);
+        world.run_for(seconds(1));
+        world.give(1, 9000);
+        world.run_for(seconds(30));
+        assert!(world.keeping(late).contains(&2));
+        assert_eq!(world.failure(), None);
+    }
+}

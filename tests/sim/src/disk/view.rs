@@ -11,6 +11,7 @@ use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
 use gossip_cdn_protocol::item::{Item, KeyHash, RecordKey};
+use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::placement::layout::Layout;
 use gossip_cdn_protocol::records::first_key;
@@ -83,6 +84,12 @@ impl Store for View {
 
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault> {
         Ok(self.0.borrow().awaits(hash))
+    }
+
+    fn published(&self, guest: OwnerId) -> u64 {
+        let platter = self.0.borrow();
+        let versions = platter.records().filter(|(key, _)| key.blob.owner() == Some(guest)).flat_map(|(_, record)| record.versions());
+        versions.filter_map(|version| version.content.payload()).fold(0, |sum, payload| sum.saturating_add(payload.size))
     }
 
     fn space(&self) -> Space {
