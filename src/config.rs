@@ -30,7 +30,7 @@ use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
 
-pub use self::vault::VaultConfig;
+pub use self::vault::{Provider, VaultConfig};
 use crate::acme::{self, AcmeSettings};
 use crate::http::{
     self, Audience,

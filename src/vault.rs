@@ -1,19 +1,22 @@
-//! An S3 bucket as the store's [`Vault`], by the crate `object_store`.
+//! A bucket as the store's [`Vault`], by the crate `object_store`.
 
 mod calls;
 
 use std::io;
 use std::ops::Range;
+use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use gossip_cdn_store::Vault;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt as _, RetryConfig};
+use object_store::{ClientOptions, Error, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::Handle;
 
-use crate::config::VaultConfig;
+use crate::config::{Provider, VaultConfig};
 pub use calls::VaultCalls;
 
 /// A larger object is sent in parts of this many bytes, or in [`MAX_PARTS`] larger ones.
@@ -22,21 +25,35 @@ const PART: u64 = 8 << 20;
 const MAX_PARTS: u64 = 10_000;
 
 /// A prefix in a bucket.
-pub struct S3Vault {
-    bucket: AmazonS3,
+pub struct BucketVault {
+    bucket: Box<dyn ObjectStore>,
     prefix: Path,
 }
 
-impl S3Vault {
+impl BucketVault {
     /// Makes no request yet. The caller has to run the calls.
     pub fn new(config: &VaultConfig) -> Result<(Self, VaultCalls), Error> {
         let (connector, calls) = calls::channel();
         // Few retries, because a reader may be waiting. The porter tries again by itself.
         let retry = RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() };
-        let known = config.variables.iter().filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value.reveal())));
-        let builder = known.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value));
-        let builder = builder.with_bucket_name(&config.bucket).with_http_connector(connector).with_retry(retry);
-        Ok((Self { bucket: builder.with_disable_bulk_delete(true).build()?, prefix: Path::parse(&config.prefix)? }, calls))
+        let bucket: Box<dyn ObjectStore> = match config.provider {
+            Provider::S3 => {
+                let builder = configured(config, AmazonS3Builder::new(), AmazonS3Builder::with_config).with_bucket_name(&config.bucket);
+                Box::new(builder.with_disable_bulk_delete(true).with_http_connector(connector).with_retry(retry).build()?)
+            }
+            Provider::Google => {
+                // Only this builder allows http:// by default.
+                let builder = GoogleCloudStorageBuilder::new().with_client_options(ClientOptions::new());
+                let builder = configured(config, builder, GoogleCloudStorageBuilder::with_config).with_bucket_name(&config.bucket);
+                Box::new(builder.with_http_connector(connector).with_retry(retry).build()?)
+            }
+            Provider::Azure => {
+                let builder = configured(config, MicrosoftAzureBuilder::new(), MicrosoftAzureBuilder::with_config)
+                    .with_container_name(&config.bucket);
+                Box::new(builder.with_http_connector(connector).with_retry(retry).build()?)
+            }
+        };
+        Ok((Self { bucket, prefix: Path::parse(&config.prefix)? }, calls))
     }
 
     fn path(&self, name: &str) -> Path {
@@ -44,7 +61,7 @@ impl S3Vault {
     }
 }
 
-impl Vault for S3Vault {
+impl Vault for BucketVault {
     fn size(&self, name: &str) -> io::Result<Option<u64>> {
         Ok(found(wait(self.bucket.head(&self.path(name))))?.map(|object| object.size))
     }
@@ -69,6 +86,12 @@ impl Vault for S3Vault {
     fn delete(&self, name: &str) -> io::Result<()> {
         found(wait(self.bucket.delete(&self.path(name)))).map(drop)
     }
+}
+
+/// Gives a builder those variables that it knows.
+fn configured<B, K: FromStr>(config: &VaultConfig, builder: B, set: fn(B, K, String) -> B) -> B {
+    let known = config.variables.iter().filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value.reveal())));
+    known.fold(builder, |builder, (key, value)| set(builder, key, value.to_owned()))
 }
 
 /// Waits for a request. Its error becomes one line: it may quote the XML of an answer.

@@ -14,10 +14,11 @@ pub(super) async fn attach(config: Option<&VaultConfig>, store: &Store, arbiter:
         use gossip_cdn_store::VaultFault;
 
         let refused = |fault| {
-            let hint = if matches!(fault, VaultFault::Failed(_)) { "; check the bucket and the AWS_ variables" } else { "" };
+            let hint = format!("; check the bucket and the {} variables", config.provider.variables());
+            let hint = if matches!(fault, VaultFault::Failed(_)) { &hint } else { "" };
             StartError::Config(format!("--payloads: {fault}{hint}"))
         };
-        let (vault, calls) = crate::vault::S3Vault::new(config).map_err(|error| refused(VaultFault::Failed(error.to_string())))?;
+        let (vault, calls) = crate::vault::BucketVault::new(config).map_err(|error| refused(VaultFault::Failed(error.to_string())))?;
         super::spawn_on(arbiter, move || calls.run());
         let porter = store.attach(std::sync::Arc::new(vault)).await.map_err(refused)?;
         super::spawn_on(arbiter, move || porter.run());

@@ -138,8 +138,8 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) space: Option<Size>,
-    /// Keep large blobs in an object store, as s3://BUCKET/PREFIX; the disk becomes its cache. The AWS_ variables give
-    /// endpoint, region and credentials
+    /// Keep large blobs in an object store, as s3://BUCKET/PREFIX, gs://... or az://...; the disk becomes its cache. The
+    /// AWS_, GOOGLE_ or AZURE_ variables give endpoint and credentials
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS")]
     pub(super) payloads: Option<String>,
     /// Nodes of one zone may fail together, so the copies of a blob go to different zones [default: a zone of its own]

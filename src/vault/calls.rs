@@ -48,7 +48,7 @@ impl HttpConnector for VaultClient {
 impl HttpService for VaultClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if !self.allows_http && request.uri().scheme_str() != Some("https") {
-            return Err(HttpError::new_boxed(HttpErrorKind::Unknown, "an endpoint without TLS needs AWS_ALLOW_HTTP=true".into()));
+            return Err(HttpError::new_boxed(HttpErrorKind::Unknown, "http:// needs AWS_, GOOGLE_ or AZURE_ALLOW_HTTP=true".into()));
         }
         let (answer, answered) = oneshot::channel();
         // If nothing takes calls any more, the answer is dropped too, and that is reported.

@@ -65,5 +65,5 @@ fn a_folder_and_its_prefix_belong_together() {
     assert!(refused(&folder.path().join("two"), start(&store, &["--payloads", PREFIX])).contains(node.id()));
     assert!(refused(&node.data, start(&store, &["--payloads", "s3://vault/two"])).contains("used before"));
     assert!(refused(&node.data, start(&store, &[])).contains("name it with --payloads"));
-    assert!(refused(&node.data, start(&store, &["--payloads", "gs://vault"])).contains("s3://BUCKET/PREFIX"));
+    assert!(refused(&node.data, start(&store, &["--payloads", "ftp://vault"])).contains("s3://BUCKET/PREFIX"));
 }
