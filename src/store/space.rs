@@ -3,7 +3,7 @@
 //! 1. Uploads and transfers book their bytes before they write them. Kept and booked bytes never exceed the space.
 //! 2. Cache counts as room: the writer removes it before booked bytes are written ([`crate::writer::commit`]).
 //! 3. Cache also leaves [`HEADROOM`] of the disk free, so that it never keeps records out.
-//! 4. The spare files of [vaulted](crate::vault) payloads make way like cache, and after it.
+//! 4. The spare files of [vaulted](crate::vault) payloads make way like cache, and after it. They stay if the vault is lost.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -134,7 +134,9 @@ impl Shared {
     fn kept_and_cached(&self) -> (u64, u64) {
         let usage = lock(&self.usage);
         let vault = usage.vault.unwrap_or_default();
-        (usage.payload_bytes.saturating_sub(usage.cached_bytes + vault.bytes), usage.cached_bytes + vault.spare_bytes)
+        let spare = if self.vault.get().is_some_and(|link| link.is_lost()) { 0 } else { vault.spare_bytes };
+        let (here, loose) = ((usage.payload_bytes + vault.spare_bytes).saturating_sub(vault.bytes), usage.cached_bytes + spare);
+        (here.saturating_sub(loose), loose)
     }
 
     fn book(&self, booked: &mut Booked, bytes: u64) -> io::Result<()> {

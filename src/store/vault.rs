@@ -130,6 +130,11 @@ pub(crate) struct VaultLink {
 }
 
 impl VaultLink {
+    /// Whether the marker was gone or another node's at the last look. A spare file may be the only copy then.
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(*lock(&self.marked), Err(VaultFault::Unmarked | VaultFault::Foreign(..)))
+    }
+
     /// Reads the marker, and remembers the result. Blocks.
     fn look(&self, me: NodeId) -> Result<(), VaultFault> {
         let read = || {

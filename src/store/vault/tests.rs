@@ -217,3 +217,15 @@ async fn a_node_that_takes_another_id_neither_confirms_nor_deletes() {
     scene.delete().await;
     assert!(scene.porter.round(&mut None).await.is_err() && scene.vault.names().len() == 1);
 }
+
+#[tokio::test]
+async fn spare_files_stay_while_the_bucket_is_empty() {
+    let scene = Scene::unsent().await;
+    scene.carry().await;
+    let objects = std::mem::take(&mut *lock(&scene.vault.objects));
+    assert!(scene.porter.look().await.is_err());
+    assert!(!scene.squeeze().await && scene.reads());
+    *lock(&scene.vault.objects) = objects;
+    scene.porter.look().await.unwrap();
+    assert!(scene.squeeze().await && scene.reads());
+}
