@@ -141,6 +141,8 @@ pub struct Start {
     pub variables: Vec<(String, String)>,
     /// If set, the folder is an in-memory disk of this size. It vanishes with the process, and creating it needs root.
     pub disk: Option<String>,
+    /// If set, its log is appended to this file.
+    pub log: Option<PathBuf>,
 }
 
 impl Node {
@@ -291,6 +293,9 @@ impl Start {
             .envs(self.variables.clone())
             .env_remove("RUST_LOG")
             .env("GOSSIP_CDN_LOG", "warn");
+        if let Some(log) = &self.log {
+            command.stderr(std::fs::File::options().create(true).append(true).open(log).unwrap());
+        }
         let mut server = Server::start(&mut command);
         if let Some(url) = &self.reached {
             server.url.clone_from(url);

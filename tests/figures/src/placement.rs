@@ -4,10 +4,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use gossip_cdn_cluster::{Network, Node, node_binary};
+use gossip_cdn_cluster::{Network, Node, Start, node_binary};
 
 use crate::client::Client;
-use crate::report::{Amount, Broken, Report, claim, quantile};
+use crate::report::{Amount, Broken, Report, claim, quantile, remark};
 use crate::stock::{SMALLEST, Stocked, check_all, sizes, stock};
 use crate::waiting::{pause, wait};
 
@@ -16,6 +16,8 @@ const COPIES: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(900);
 /// The numbers of the blobs that are written after the stock begin here.
 const LATER: u64 = 1 << 32;
+/// The usual log without the line for each request.
+const WITHOUT_REQUESTS: &str = "info,gossip_cdn_shell::request=warn";
 
 #[derive(Debug, Args)]
 pub(crate) struct Size {
@@ -88,9 +90,10 @@ pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
     network.nodes[0].post_with("/-/placement?away=10", &[], b"");
     let blobs = stock(&network.nodes, bytes, bytes / 10)?;
     settle(&network)?;
-    // The first round fills the caches.
-    traffic(&network, &blobs, &mut written, |_| true)?;
-    let calm = traffic(&network, &blobs, &mut written, |rounds| rounds > 30)?;
+    // The first round fills the caches with half of the blobs. The others are first read when a keeper is dead.
+    let warm = &blobs[..blobs.len() / 2];
+    traffic(&network, warm, &mut written, |_| true)?;
+    let calm = traffic(&network, warm, &mut written, |rounds| rounds > 30)?;
     settle(&network)?;
 
     let lost = network.nodes.pop().map_or(0, |node| kept_bytes(&node));
@@ -107,7 +110,14 @@ pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
 }
 
 pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
-    let (mut report, network) = (Report::default(), Network::placed(COPIES, &[bytes * 4, bytes * 4, bytes * 4, bytes / 10]));
+    let (folder, begun) = (tempfile::tempdir()?, Instant::now());
+    let (mut report, mut network, log) = (Report::default(), Network::placed(COPIES, &[bytes * 4; 3]), folder.path().join("log"));
+    let flags = ["--bootstrap", &network.bootstrap.url, "--space", &(bytes / 10).to_string(), "--log", WITHOUT_REQUESTS];
+    let start = Start { flags: flags.map(String::from).into(), log: Some(log.clone()), ..Start::default() };
+    network.nodes.push(Node::start_as(&folder.path().join("data"), start));
+    wait("the small node has all offers", PATIENCE, || Ok(network.nodes[3].placement("nodes").get(3).is_some()))?;
+    pause(Duration::from_secs(5))?;
+    let of_start = std::fs::read_to_string(&log)?.lines().count();
     let (blobs, small) = (stock(&network.nodes[..3], bytes, bytes / 10)?, &network.nodes[3]);
     settle(&network)?;
     let mut most = 0;
@@ -128,6 +138,8 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
     }
     let [at_small, at_keeper] = times.map(|mut times| quantile(&mut times, 500));
     report.row("200 hot reads; the goal is 0.9 of a keeper's rate", Amount::Time(at_small), Amount::Time(at_keeper * 10 / 9));
+    let lines = std::fs::read_to_string(&log)?.lines().skip(of_start).inspect(|line| remark(line)).count() as u64;
+    report.row("lines that it logged; the goal is one a minute", Amount::Count(lines), Amount::Count(begun.elapsed().as_secs() / 60));
     Ok(report)
 }
 
