@@ -171,6 +171,9 @@ impl Checker {
         self.require(writing.allowed, || format!("n{host} wrote {id} of {blob} against its precondition"));
         let said = writing.content.as_ref().is_none_or(|content| *content == version.content);
         self.require(said, || format!("version {id} of {blob} does not say what its client said"));
+        if self.is_repeated(host, blob, version) {
+            return self.add_twin(blob, version.clone(), self.seen(blob, &writing.before));
+        }
         let was_durable = self.made(blob, id).is_some_and(|made| made.durable);
         let twin = self.twin_of(blob, version);
         // No other node has seen a version that was lost before it was durable, so its stamp may be used again.

@@ -238,9 +238,15 @@ impl Checker {
         (made.version != *version).then(|| version.dominates(&made.version))
     }
 
+    /// Whether another holder of the key has made this very version. Two that delete a blob from one state do that.
+    pub(super) fn is_repeated(&self, host: usize, blob: BlobId, version: &Version) -> bool {
+        let earlier = self.made(blob, version.id()).filter(|made| made.durable || made.host != host);
+        earlier.is_some_and(|made| made.version == *version && self.memory.is_doubtful(version.origin, made.at))
+    }
+
     /// Adds a version whose name another one has, which it does not cover.
     pub(super) fn add_twin(&mut self, blob: BlobId, version: Version, covers: BTreeSet<VersionId>) {
-        if self.made(blob, version.id()).is_some_and(|made| !made.version.dominates(&version)) {
+        if self.made(blob, version.id()).is_some_and(|made| made.version != version && !made.version.dominates(&version)) {
             let live = self.expected().remove(&blob).unwrap_or_default();
             let durable: Vec<Version> = live.into_iter().filter_map(|id| self.made(blob, id)).map(|made| made.version.clone()).collect();
             self.memory.ambiguous.entry(blob).or_insert(durable.into());
