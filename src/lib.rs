@@ -43,7 +43,9 @@
 //! | how a new node gets all records | `protocol/snapshot.rs` |
 //! | who belongs to a closed network, and whose word counts there | `protocol/admission.rs`, `protocol/membership/trust.rs` |
 //! | which owner may write a blob | `protocol/node/owning.rs` |
-//! | which nodes keep a payload, and when one may let go of it | `protocol/placement.rs`, `protocol/node/letting_go.rs`; the cache `store/space.rs` |
+//! | which nodes keep a payload, and when one may let go of it | `protocol/placement.rs`, `protocol/node/letting_go.rs` |
+//! | what is cached, and what is evicted | `store/space.rs`, `store/writer/commit/eviction.rs` |
+//! | how much a guest may publish | `protocol/node/contributing.rs` |
 //! | the order of messages | `protocol/history.rs` |
 //! | which nodes vote on messages | `protocol/history/seats.rs` |
 //! | a full disk, a damaged payload | `store/reserve.rs`, `store/payloads.rs` |

@@ -1,4 +1,4 @@
-//! Who may do what at this node.
+//! What clients may do at this node. [`crate::gossip`] says which nodes may call it.
 //!
 //! 1. In an open network everybody reads. Everybody does the rest too, unless the node has a write token.
 //! 2. In a closed network, the link of a blob opens it. At a private node only a shared link does.

@@ -6,8 +6,8 @@
 //! 3. If tags cannot be read, a write gets 400. A read gets 412 for `If-Match`, and ignores `If-None-Match`. A date
 //!    that cannot be read is ignored.
 //!
-//! The core checks the winner again when it makes the new version (`protocol/node/commands.rs`), so no other write at
-//! this node can come in between.
+//! The message history decides a write with a precondition (`protocol/conditional.rs`), so no other conditional write
+//! can come in between, at any node.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! Uploads: new blobs and replaced ones.
+//! The routes for uploads: new blobs and replaced ones. `blobs/put.rs` stores and publishes them.
 //!
 //! 1. An upload is published only when its whole body is here and has the digest that its sender claimed. A form
 //!    publishes nothing before all of its files are here.

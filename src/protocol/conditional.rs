@@ -1,4 +1,5 @@
-//! Conditional writes: ordered messages that every node decides alike (proposal 0026).
+//! Conditional writes: ordered messages that every node decides alike (proposal 0026). So only one client gets a lock
+//! that several take by `If-None-Match: *`.
 //!
 //! A node judges a client's [`Condition`] by its own record, which may be outdated. So it only proposes the version, in an
 //! ordered message. At the delivery every node looks up the blob's last conditional write.

@@ -2,8 +2,8 @@
 //!
 //! The claims and their order are SWIM's (see [`crate::member`]), and so is the procedure: a member that neither this
 //! node nor others reach ([`probing`]) becomes suspect. It either refutes the suspicion with a greater incarnation, or
-//! is dead when its time is up. A member is also dead when another node answers at its address. That time depends on how many nodes suspect it ([`suspicion`]) and on the health of
-//! this node itself ([`health`]), as in Lifeguard.
+//! is dead when its time is up. That time depends on how many nodes suspect it ([`suspicion`]) and on the health of
+//! this node itself ([`health`]), as in Lifeguard. A member is also dead when another node answers at its address.
 //!
 //! 1. Only this node raises its own incarnation, and a raised one leaves only after it is on disk.
 //! 2. A claim about another node is replaced only by one that overrides it. A suspicion also ends when this node hears

@@ -1,4 +1,4 @@
-//! A version: one write of one blob.
+//! A version: one write of one blob. [`crate::record`] says which version wins a conflict.
 
 use std::collections::BTreeMap;
 use std::fmt;

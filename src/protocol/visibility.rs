@@ -29,7 +29,7 @@ struct Wait {
 
 /// The numbers of the waits that concern one member.
 #[derive(Debug, Default)]
-struct Line {
+struct PeerQueue {
     queued: BTreeSet<u64>,
     sent: Vec<u64>,
 }
@@ -39,7 +39,7 @@ struct Line {
 pub(crate) struct Visibility {
     /// Numbered in the order in which they came, and so in which they end.
     waits: BTreeMap<u64, Wait>,
-    lines: BTreeMap<NodeId, Line>,
+    lines: BTreeMap<NodeId, PeerQueue>,
     last: u64,
 }
 

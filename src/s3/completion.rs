@@ -19,7 +19,7 @@ use tokio::sync::{Mutex as Turns, OwnedMutexGuard};
 use uuid::Uuid;
 
 use super::checksums::{Algorithm, COMPOSITE, FULL, Facts, KIND, Summer, bad_digest, hex, with_checksum};
-use super::conditions::{Expected, unwritten};
+use super::conditions::{Preconditions, unwritten};
 use super::errors::{Failure, failure};
 use super::multipart::{MAX_PARTS, UploadId, find};
 use super::read::facts_of;
@@ -96,7 +96,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, turn: 
         plan.object.facts = [(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)].into();
     }
     context.blobs.check_size(size)?;
-    let (permit, expected) = (context.blobs.admit(size)?, Expected::of(call));
+    let (permit, expected) = (context.blobs.admit(size)?, Preconditions::of(call));
     let (condition, needs_object) = (expected.condition(call, bucket, key)?, expected.tag.is_some());
     let work = call.completions.tasks.spawn(async move {
         let _held = (turn, permit);

@@ -27,14 +27,14 @@ pub(super) fn is_modified(call: &Call, prefix: &str, found: &Found) -> Result<bo
 
 /// What a client expects of the object that it replaces or deletes.
 #[derive(Default, PartialEq)]
-pub(super) struct Expected<'a> {
+pub(super) struct Preconditions<'a> {
     pub(super) tag: Option<&'a str>,
     pub(super) other_tag: Option<&'a str>,
     pub(super) size: Option<i64>,
     pub(super) modified: Option<Timestamp>,
 }
 
-impl<'a> Expected<'a> {
+impl<'a> Preconditions<'a> {
     /// Reads `If-Match` and `If-None-Match`.
     pub(super) fn of(call: &'a Call) -> Self {
         Self { tag: call.header("if-match"), other_tag: call.header("if-none-match"), ..Self::default() }

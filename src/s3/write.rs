@@ -7,7 +7,7 @@ use gossip_cdn_protocol::version::MAX_TEXT;
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};
 
 use super::checksums::{Algorithm, FULL, Facts, Intake, KIND, cut, with_checksum};
-use super::conditions::{Expected, unwritten};
+use super::conditions::{Preconditions, unwritten};
 use super::errors::{Failure, failure};
 use super::read::{Found, check_name};
 use super::{Answer, Call, timestamp};
@@ -67,7 +67,7 @@ async fn put(
     object.facts = facts.clone();
     // A client may have removed the bucket while the bytes arrived.
     call.bucket(&object.bucket)?;
-    let expected = Expected::of(call);
+    let expected = Preconditions::of(call);
     let condition = expected.condition(call, &object.bucket, &object.key)?;
     let written = call.context.buckets.put(Arrived::of_object(stored, media_type, object), condition).await;
     written.map(|()| facts).map_err(|fault| unwritten(fault, expected.tag.is_some()))
@@ -99,7 +99,7 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
 }
 
 /// Succeeds also if there is no such object, as in S3.
-async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Expected<'_>) -> Result<(), Failure> {
+async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), Failure> {
     check_name(key, version)?;
     call.context.buckets.delete(bucket, key, &expected.condition(call, bucket, key)?).await?;
     Ok(())
@@ -108,7 +108,7 @@ async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, exp
 pub(super) async fn delete_object(call: &Call, request: S3Request<dto::DeleteObjectInput>) -> Answer<dto::DeleteObjectOutput> {
     let dto::DeleteObjectInput { bucket, key, version_id, if_match_size: size, if_match_last_modified_time: modified, .. } = request.input;
     call.bucket(&bucket)?;
-    delete(call, &bucket, &key, version_id.as_deref(), Expected { size, modified, ..Expected::of(call) }).await?;
+    delete(call, &bucket, &key, version_id.as_deref(), Preconditions { size, modified, ..Preconditions::of(call) }).await?;
     Ok(S3Response::new(Default::default()))
 }
 
@@ -119,7 +119,7 @@ pub(super) async fn delete_objects(call: &Call, request: S3Request<dto::DeleteOb
         return Err(failure!(MalformedXML, "One request may delete at most {MAX_DELETES} keys."));
     }
     let one = async |dto::ObjectIdentifier { key, version_id, e_tag, size, last_modified_time: modified }| {
-        let expected = Expected { tag: e_tag.as_ref().map(dto::ETag::value), other_tag: None, size, modified };
+        let expected = Preconditions { tag: e_tag.as_ref().map(dto::ETag::value), other_tag: None, size, modified };
         (delete(call, bucket, &key, version_id.as_deref(), expected).await, Some(key), version_id)
     };
     let (mut outcomes, mut output) = (stream::iter(objects).map(one).buffered(DELETES_AT_ONCE), dto::DeleteObjectsOutput::default());

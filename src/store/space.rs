@@ -1,7 +1,7 @@
 //! The space that a node gives to payloads, and the cache that fills what kept copies leave of it.
 //!
 //! 1. Uploads and transfers book their bytes before they write them. Kept and booked bytes never exceed the space.
-//! 2. Cache counts as room: the writer removes it before booked bytes are written ([`crate::writer::commit`]).
+//! 2. Cache counts as room: the writer removes it before booked bytes are written (`writer/commit/eviction.rs`).
 //! 3. Cache also leaves [`HEADROOM`] of the disk free, so that it never keeps records out.
 //! 4. The spare files of [vaulted](crate::vault) payloads make way like cache, and after it. They stay if the vault is lost.
 

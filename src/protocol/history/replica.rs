@@ -57,7 +57,7 @@ use crate::item::first_eight;
 use crate::store::StoreFault;
 use crate::time::{Instant, Now};
 use forks::Forks;
-use names::Names;
+use names::MessageNames;
 use speaking::Speech;
 
 /// How many other nodes a node passes a rumor to.
@@ -204,7 +204,7 @@ pub struct Replica {
     seats: Seats,
     forks: Forks,
     /// The names of this node's ordered messages.
-    names: Names,
+    names: MessageNames,
     /// The ids under which messages are this node's own.
     owner: Owner,
     /// Whether the disk has `owner`.
@@ -250,7 +250,7 @@ impl Replica {
             founding: remembered.founding,
             left: remembered.left.clone(),
             joining: false,
-            names: Names::new(me, last),
+            names: MessageNames::new(me, last),
             owned: remembered.owner.as_ref().is_some_and(|owner| owner.node == me),
             owner: owner.clone(),
             speech,

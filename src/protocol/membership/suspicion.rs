@@ -1,4 +1,4 @@
-//! How long a suspect has to refute the suspicion: the fewer nodes suspect it, the longer.
+//! How long a suspect has to refute the suspicion before it is dead: the fewer nodes suspect it, the longer.
 //!
 //! Lifeguard (Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection", arXiv
 //! 1707.00788, section IV-B), where C counts the independent suspicions since the first and K is how many are looked

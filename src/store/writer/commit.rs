@@ -1,4 +1,5 @@
 //! What one commit changes: records with their indexes, and which records claim which payload.
+//! [`super::committer`] makes it durable.
 //!
 //! 1. The indexes match the records ([`crate::tables::indexes`]).
 //! 2. A record claims a payload if a live version names it. It also claims the payload of a covered version until the
@@ -10,6 +11,7 @@
 //!    missing. Claims that only retained it are removed.
 //! 6. The counters match the tables after every commit.
 
+mod eviction;
 mod keeping;
 mod vaulting;
 

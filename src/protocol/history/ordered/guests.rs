@@ -21,7 +21,7 @@ const STALE: Duration = Duration::from_secs(5);
 const MAX_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Clone, Copy)]
-struct Guest {
+struct GuestMessage {
     /// When it was last handed over here.
     came: Instant,
     /// When its origin last handed it over itself.
@@ -30,7 +30,7 @@ struct Guest {
 
 #[derive(Debug, Default)]
 pub(super) struct Guests {
-    all: BTreeMap<MessageId, Guest>,
+    all: BTreeMap<MessageId, GuestMessage>,
     bytes: usize,
     /// When to look for messages that are no longer handed over.
     look_at: Option<Instant>,
@@ -50,7 +50,7 @@ impl Guests {
             self.bytes += message.length();
             self.look_at.get_or_insert(now + STALE);
         }
-        let guest = self.all.entry(message.id).or_insert(Guest { came: now, brought: None });
+        let guest = self.all.entry(message.id).or_insert(GuestMessage { came: now, brought: None });
         guest.came = now;
         if from == message.id.origin {
             guest.brought = Some(now);

@@ -18,7 +18,7 @@ use crate::planted::{Bug, is_planted};
 pub(super) const EARLY: u64 = 256;
 
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct MessageNames {
     me: NodeId,
     /// The number of the last message.
     last: u64,
@@ -28,7 +28,7 @@ pub(super) struct Names {
     durable: Option<u64>,
 }
 
-impl Names {
+impl MessageNames {
     /// For a node that starts and remembers messages up to number `last`; 0 if it never sent any.
     pub(super) fn new(me: NodeId, last: u64) -> Self {
         let mut names = Self { me, last, before: None, durable: None };
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn no_name_that_others_may_know_is_given_again() {
-        let mut names = Names::new(node(1), 0);
+        let mut names = MessageNames::new(node(1), 0);
         let (first, before) = names.next();
         assert_eq!((first.sequence, before, names.may_tell(first)), (1, None, false), "the first one waits for the disk");
         names.on_durable(first);
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(told, (2..=1 + EARLY).collect::<Vec<_>>());
         // Whichever of them the disk has.
         for remembered in [1, 2, 1 + EARLY] {
-            let mut again = Names::new(node(1), remembered);
+            let mut again = MessageNames::new(node(1), remembered);
             let (next, before) = again.next();
             assert!(told.iter().all(|told| *told < next.sequence));
             assert_eq!(before.map(|before| before.sequence), Some(remembered));
@@ -109,6 +109,6 @@ mod tests {
 
     #[test]
     fn who_never_said_anything_begins_with_one() {
-        assert_eq!(Names::new(node(1), 0).next().0.sequence, 1);
+        assert_eq!(MessageNames::new(node(1), 0).next().0.sequence, 1);
     }
 }

@@ -1,21 +1,11 @@
 //! How a commit changes which copies are kept, by the rules of [`gossip_cdn_protocol::placement::keeping`].
-//!
-//! Cache goes by the clock algorithm: a hand moves round the hashes, and spares a payload once if a client has read it.
-//! The read that fetched a payload does not count, so a client that reads everything once displaces little.
-
-use std::ops::Bound;
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::placement::keeping::KeepingChange;
 use redb::Error;
 
 use super::Batch;
-use super::vaulting::ByHash;
-use crate::space::SpaceState;
-use crate::{INLINE_MAX, lock, tables};
-
-/// The hand passes at most so many payloads in a commit. In the second half of them it spares none.
-const MAX_PASSED: usize = 2048;
+use crate::tables;
 
 impl Batch<'_> {
     pub(super) fn change_keeping(&mut self, hash: ContentHash, change: KeepingChange) -> Result<(), Error> {
@@ -73,47 +63,6 @@ impl Batch<'_> {
         (usage.cached, usage.cached_bytes) = (usage.cached - 1, usage.cached_bytes.saturating_sub(size));
         self.newly_kept.push(hash);
         Ok(true)
-    }
-
-    /// Removes about so many bytes of cache, and then of spare files.
-    pub(crate) fn evict(&mut self, bytes: u64, space: &SpaceState) -> Result<(), Error> {
-        let left = self.turn_hand(tables::CACHE, bytes, space, Self::remove_cache)?;
-        if self.outcome.usage.vault.is_some() {
-            self.turn_hand(tables::SPARE, left, space, |batch, hash, _| batch.shed(hash))?;
-        }
-        Ok(())
-    }
-
-    fn remove_cache(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        self.outcome.collected.push(hash);
-        self.outcome.files.extend((size > INLINE_MAX as u64).then_some(hash));
-        self.lose(hash, size).map(drop)
-    }
-
-    /// Condemns and removes payloads of a table of sizes. Returns how many of the bytes it did not find.
-    fn turn_hand(
-        &mut self,
-        table: ByHash,
-        mut bytes: u64,
-        space: &SpaceState,
-        remove: impl Fn(&mut Self, ContentHash, u64) -> Result<(), Error>,
-    ) -> Result<u64, Error> {
-        for passed in 0..MAX_PASSED {
-            if bytes == 0 {
-                break;
-            }
-            let mut hand = lock(&space.hand);
-            let ahead = self.rows.range(table, (Bound::Excluded(&*hand), Bound::Unbounded))?;
-            let Some((hash, size)) = ahead.chain(self.rows.range(table, ..)?).next().transpose()? else { break };
-            let (hash, size) = (ContentHash(*hash.value()), size.value());
-            *hand = hash.0;
-            let is_spared = space.read.remove(&hash).is_some() && passed < MAX_PASSED / 2;
-            if !is_spared && self.pins.condemn_files(hash) {
-                remove(self, hash, size)?;
-                bytes = bytes.saturating_sub(size);
-            }
-        }
-        Ok(bytes)
     }
 }
 
