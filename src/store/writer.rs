@@ -101,6 +101,8 @@ impl Drop for Writer {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use gossip_cdn_protocol::Store as _;
+    use gossip_cdn_protocol::conditional::{Decision, Subject};
     use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
     use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
     use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, WallTime};
@@ -223,7 +225,8 @@ mod tests {
         assert_eq!((durable.try_recv(), writer.committer.journal.sequence()), (Ok(Err(fault)), before));
     }
 
-    /// One request has records and a message. After a crash all of it is there or nothing, wherever the journal is cut.
+    /// One request has records, a message and the decision of a conditional write. After a crash all of it is there or
+    /// nothing, wherever the journal is cut.
     #[tokio::test]
     async fn records_and_messages_of_one_batch_are_durable_together_or_not_at_all() {
         let dir = tempfile::tempdir().unwrap();
@@ -231,17 +234,22 @@ mod tests {
         join(&store, &mut writer).await;
         writer.committer.settle().unwrap();
         let record = write(&Record::default(), 1, 5, content(b"a", None));
-        let both = Persist { history: kept(1).history, ..persist(&[(blob(1), &record), (blob(2), &record)]) };
-        drop(store.persist(both).await);
+        let subject = Subject { history: store.identity().id, blob: blob(1), request: None };
+        let all = Persist {
+            history: kept(1).history,
+            decisions: vec![(subject, Decision::Refused)],
+            ..persist(&[(blob(1), &record), (blob(2), &record)])
+        };
+        drop(store.persist(all).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
         let found = writer.committer.journal.bodies().unwrap();
         assert_eq!(found.len(), 1);
         let seen = |store: &Store| {
             let records = [1, 2].map(|n| store.blob(blob(n)).unwrap().is_some());
-            (records, store.remembered().unwrap().kept.len(), store.usage().live_blobs)
+            (records, store.remembered().unwrap().kept.len(), store.usage().live_blobs, store.decision(subject).unwrap().is_some())
         };
-        assert_eq!(seen(&store), ([true; 2], 1, 2));
+        assert_eq!(seen(&store), ([true; 2], 1, 2, true));
         let journal = std::fs::read(dir.path().join("journal")).unwrap();
         let length = found[0].1.len() + 28;
         for cut in [0, 1, 30, length / 2, length - 1, length] {
@@ -252,7 +260,11 @@ mod tests {
             std::fs::write(copy.path().join("journal"), torn).unwrap();
             let crashed = Fixture::at(copy).unwrap();
             let is_whole = journal[cut..length].iter().all(|byte| *byte == 0);
-            assert_eq!(seen(&crashed.store), if is_whole { ([true; 2], 1, 2) } else { ([false; 2], 0, 0) }, "cut at {cut} of {length}");
+            assert_eq!(
+                seen(&crashed.store),
+                if is_whole { ([true; 2], 1, 2, true) } else { ([false; 2], 0, 0, false) },
+                "cut at {cut} of {length}"
+            );
         }
     }
 
