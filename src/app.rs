@@ -25,7 +25,7 @@ use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
 use futures_util::future::join_all;
-use gossip_cdn_protocol::admission::{Entry, OwnerKey};
+use gossip_cdn_protocol::admission::{Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
 use gossip_cdn_shell::certificate::Certificate;
 use gossip_cdn_shell::events::Streams;
@@ -317,16 +317,16 @@ async fn open(config: &NodeConfig, dir: PathBuf) -> Result<(Store, Writer), Star
 
 /// How the node comes into a closed network, if at all. Only a new node takes a public invitation, so a bootstrap node
 /// cannot move a node with data into another network.
-async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Entry>, StartError> {
+async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
     if config.closed {
-        return Ok(Some(Entry::Found(OwnerKey::of_founder(clock::entropy()?))));
+        return Ok(Some(Enrolment::Found(OwnerKey::of_founder(clock::entropy()?))));
     }
     if config.join.is_some() || !is_new {
-        return Ok(config.invitation().cloned().map(Entry::Invited));
+        return Ok(config.invitation().cloned().map(Enrolment::Invited));
     }
     let answers = join_all(config.bootstrap.iter().map(|address| public_invitation(address))).await;
     let best = answers.into_iter().flatten().min_by_key(Result::is_err);
-    Ok(best.transpose().map_err(StartError::Config)?.map(Entry::Invited))
+    Ok(best.transpose().map_err(StartError::Config)?.map(Enrolment::Invited))
 }
 
 /// Refuses an invitation that cannot be read, unless the node has joined already, and warns if the node needs a new one.

@@ -26,7 +26,7 @@ struct Listing {
 }
 
 /// A page of keys, as it is sent.
-struct KeyPage {
+struct AnswerPage {
     objects: Vec<dto::Object>,
     folders: Vec<dto::CommonPrefix>,
     /// The last key or folder, not encoded, if more follow.
@@ -59,7 +59,7 @@ impl Listing {
         self.text(&self.delimiter).filter(|delimiter| !delimiter.is_empty())
     }
 
-    fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<KeyPage, Failure> {
+    fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, Failure> {
         let (page, owner) = (call.context.buckets.keys(bucket, self.query(after))?, has_owners.then(|| call.owner()));
         let listed = |object: ListedObject| dto::Object {
             key: self.text(&object.key),
@@ -71,7 +71,7 @@ impl Listing {
             ..Default::default()
         };
         let folders = page.folders.iter().map(|folder| dto::CommonPrefix { prefix: self.text(folder) }).collect();
-        Ok(KeyPage { objects: page.objects.into_iter().map(listed).collect(), folders, next: page.next })
+        Ok(AnswerPage { objects: page.objects.into_iter().map(listed).collect(), folders, next: page.next })
     }
 }
 

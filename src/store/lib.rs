@@ -64,7 +64,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use gossip_cdn_protocol::admission::{Credentials, Entry, Papers};
+use gossip_cdn_protocol::admission::{Credentials, Enrolment, Papers};
 use gossip_cdn_protocol::conditional::{Decision, Subject};
 use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::history::disk::HistoryChange;
@@ -162,7 +162,7 @@ pub struct Options {
     /// Why the node takes a new key, if it does. It keeps its blobs.
     pub new_key: Option<NewKey>,
     /// How the node comes into a closed network, unless it belongs to one already.
-    pub entry: Option<Entry>,
+    pub entry: Option<Enrolment>,
 }
 
 impl Options {
@@ -197,7 +197,7 @@ pub struct Identity {
 
 impl Identity {
     /// The identity of the node with that key, in that life. `papers` are those that it had before.
-    fn new(secret: [u8; 32], incarnation: u64, papers: Option<&Papers>, entry: Option<&Entry>) -> Self {
+    fn new(secret: [u8; 32], incarnation: u64, papers: Option<&Papers>, entry: Option<&Enrolment>) -> Self {
         let key = SecretKey::from(secret);
         let papers = papers.map(|papers| papers.renewed(&key, entry)).or_else(|| Some(entry?.papers(&key)));
         let PublicKey(public) = papers.as_ref().map_or(key.public(), |papers| papers.first);

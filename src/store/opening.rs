@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::admission::{Entry, Papers};
+use gossip_cdn_protocol::admission::{Enrolment, Papers};
 use gossip_cdn_protocol::item::ItemHasher;
 use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::signing::SecretKey;
@@ -287,12 +287,12 @@ fn check_entry(rows: &View, identity: &Identity) -> Result<Result<(), OpenError>
 }
 
 /// The addresses of members in an invitation that the node has taken; `None` without one.
-fn invited(identity: &Identity, entry: Option<&Entry>) -> Result<Option<Vec<String>>, OpenError> {
+fn invited(identity: &Identity, entry: Option<&Enrolment>) -> Result<Option<Vec<String>>, OpenError> {
     match (&identity.papers, entry) {
-        (Some(papers), Some(Entry::Invited(invitation))) if papers.fit(invitation) => {
+        (Some(papers), Some(Enrolment::Invited(invitation))) if papers.fit(invitation) => {
             Ok(Some(invitation.entrances.iter().map(|entrance| entrance.address.clone()).collect()))
         }
-        (Some(_), Some(Entry::Invited(_))) => Err(OpenError::OtherNetwork),
+        (Some(_), Some(Enrolment::Invited(_))) => Err(OpenError::OtherNetwork),
         _ => Ok(None),
     }
 }

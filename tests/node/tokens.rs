@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Answer, Node, eventually, node_binary, noise, refusal, send};
-use gossip_cdn_protocol::admission::{Credentials, Entry};
+use gossip_cdn_protocol::admission::{Credentials, Enrolment};
 use gossip_cdn_protocol::grant::{Grant, GrantId, SignedGrant};
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::{Member, MemberState, NodeId};
@@ -327,7 +327,7 @@ fn nothing_of_one_owner_holds_at_the_node_of_another() {
 fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
     let invitation = run(node, &[&["invite"], flags].concat()).trim().rsplit(' ').next().unwrap().parse().unwrap();
     let key = [seed; 32].into();
-    Credentials { papers: Entry::Invited(invitation).papers(&key), key }
+    Credentials { papers: Enrolment::Invited(invitation).papers(&key), key }
 }
 
 /// Shows the claim of a played node. Returns the base URL by which it calls.

@@ -20,7 +20,7 @@ pub struct OwnerKey {
 
 /// How a node comes into a closed network.
 #[derive(Debug, Clone)]
-pub enum Entry {
+pub enum Enrolment {
     /// It founds the network with this key.
     Found(OwnerKey),
     /// It was invited.
@@ -119,7 +119,7 @@ impl Invitation {
     }
 }
 
-impl Entry {
+impl Enrolment {
     /// The papers of a new node with that key.
     pub fn papers(&self, key: &SecretKey) -> Papers {
         match self {
@@ -140,7 +140,7 @@ impl Papers {
     /// A key that these papers do not name makes it another node, which needs its owner's key or an invitation. Without
     /// either it keeps the old admission, and no other node listens to it. An invitation also replaces the admission of
     /// the same node, because the earlier one may have ended before the node could use it.
-    pub fn renewed(&self, key: &SecretKey, entry: Option<&Entry>) -> Self {
+    pub fn renewed(&self, key: &SecretKey, entry: Option<&Enrolment>) -> Self {
         let is_same = self.successors.last().map_or(self.first, |successor| successor.key) == key.public();
         let (first, successors) = if is_same { (self.first, self.successors.clone()) } else { (key.public(), Vec::new()) };
         // A node that came second with a guest's invitation has made a key that the network does not know.
@@ -149,7 +149,7 @@ impl Papers {
             Invited::Guest(..) => false,
         };
         let papers = match (self.owner_key(), entry) {
-            (owner, Some(Entry::Invited(invitation))) if self.fit(invitation) && (owner.is_none() || is_other_key(invitation)) => {
+            (owner, Some(Enrolment::Invited(invitation))) if self.fit(invitation) && (owner.is_none() || is_other_key(invitation)) => {
                 invitation.papers(first, key)
             }
             (Some(owner), _) => owner.papers(first, self.entrances.clone()),

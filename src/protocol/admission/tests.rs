@@ -35,7 +35,7 @@ fn key_of_ada() -> OwnerKey {
 
 fn joined(n: u8, invitation: &Invitation) -> Credentials {
     let key = SecretKey::from([n; 32]);
-    Credentials { papers: Entry::Invited(invitation.clone()).papers(&key), key }
+    Credentials { papers: Enrolment::Invited(invitation.clone()).papers(&key), key }
 }
 
 fn claim(of: &Credentials) -> Member {
@@ -146,7 +146,7 @@ fn only_a_node_itself_says_where_it_is_in_which_life_and_whose() {
 fn a_new_key_keeps_the_id_and_the_old_one_signs_no_more_claims() {
     let (old, key) = (joined(11, &invitation(1)), SecretKey::from([12; 32]));
     let new = Credentials { papers: old.papers.rotated(&old.key, key.public()).unwrap(), key };
-    assert_eq!(new.papers.renewed(&new.key, Some(&Entry::Invited(invitation(1)))), new.papers);
+    assert_eq!(new.papers.renewed(&new.key, Some(&Enrolment::Invited(invitation(1)))), new.papers);
     assert!(claim(&new).id == claim(&old).id && claim(&new).overrides(&claim(&old)));
     assert!(claim(&new).is_proven(network(), Some(&claim(&old))) && !claim(&old).is_proven(network(), Some(&claim(&new))));
     let usurper = Credentials { papers: old.papers.rotated(&new.key, new.key.public()).unwrap(), key: new.key };
@@ -177,7 +177,7 @@ fn an_invitation_that_was_used_too_often_is_noticed() {
 
 #[test]
 fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_guest() {
-    let entry = Entry::Invited(key_of_ada().invite([4; 32], WallTime(5), 1, entrances()));
+    let entry = Enrolment::Invited(key_of_ada().invite([4; 32], WallTime(5), 1, entrances()));
     let [first, second] = [20, 21].map(|n| joined(n, &for_ada()));
     assert_eq!(second.papers.renewed(&second.key, Some(&entry)), entry.papers(&second.key));
     assert_eq!(first.papers.renewed(&first.key, Some(&entry)), first.papers, "it keeps its owner's key");

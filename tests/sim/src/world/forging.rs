@@ -7,7 +7,7 @@
 //! 3. It also makes versions that do count, of **wild** blobs: its own and common ones. It gives each victim other ones
 //!    under the same names. The checker does not follow them, but honest hosts must end with the same.
 
-use gossip_cdn_protocol::admission::{Credentials, Entry, OwnerKey, Scope};
+use gossip_cdn_protocol::admission::{Credentials, Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::conditional::{ConditionalWrite, MEDIA_TYPE};
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
@@ -49,7 +49,7 @@ pub(super) struct Forger {
 fn node_of(owner: &OwnerKey, rng: &mut ChaCha8Rng) -> (Member, Credentials) {
     let secret = SecretKey::from(rng.random::<[u8; 32]>());
     let (key, address) = (secret.public(), FORGED_ADDRESS.to_owned());
-    let credentials = Credentials { papers: Entry::Found(owner.clone()).papers(&secret), key: secret };
+    let credentials = Credentials { papers: Enrolment::Found(owner.clone()).papers(&secret), key: secret };
     let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
     (credentials.sign_claim(claim), credentials)
 }

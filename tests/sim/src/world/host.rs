@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use gossip_cdn_protocol::admission::{Credentials, Entry, Invitation};
+use gossip_cdn_protocol::admission::{Credentials, Enrolment, Invitation};
 use gossip_cdn_protocol::io::{ClientCall, Counters, FetchFault, OwnCall, PeerCall, TransferId};
 use gossip_cdn_protocol::item::RecordKey;
 use gossip_cdn_protocol::owner::OwnerId;
@@ -221,7 +221,7 @@ impl Host {
 
     /// What it has on its disk after it came with that invitation.
     fn credentials(&self, invitation: Invitation) -> Credentials {
-        let first = Credentials { papers: Entry::Invited(invitation).papers(&self.key), key: self.key.clone() };
+        let first = Credentials { papers: Enrolment::Invited(invitation).papers(&self.key), key: self.key.clone() };
         (0..self.rotations).fold(first, |old, _| {
             let key = old.key.derive("the next key of a simulated host");
             old.papers.rotated(&old.key, key.public()).map_or(old, |papers| Credentials { papers, key })

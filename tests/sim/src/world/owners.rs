@@ -9,7 +9,7 @@
 //! 3. counts at most one copy for all nodes of the hostile guest, and fetches from them as from one peer;
 //! 4. answers none of them once it knows that the guest is expelled.
 
-use gossip_cdn_protocol::admission::{Entry, OwnerKey, Scope};
+use gossip_cdn_protocol::admission::{Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::owner::{Guest, OwnerId};
 use gossip_cdn_protocol::transfer::MAX_RUNNING_PER_PEER;
 use gossip_cdn_protocol::{Command, Member, MemberState, NodeId, WallTime};
@@ -44,7 +44,7 @@ impl World {
     pub fn give_to_guest(&mut self, hosts: impl IntoIterator<Item = usize>, id: OwnerId, votes: bool) -> OwnerKey {
         let guest = Guest { id, name: format!("guest-{}", id.0), votes };
         let invitation = Self::founder().invite_guest(self.rng.random(), NEVER, guest, Vec::new()).expect("the founder invites guests");
-        let papers = Entry::Invited(invitation).papers(&self.rng.random::<[u8; 32]>().into());
+        let papers = Enrolment::Invited(invitation).papers(&self.rng.random::<[u8; 32]>().into());
         let key = papers.owner_key().expect("a guest's first node has its key");
         for host in hosts {
             self.hosts[host].invitation = Some(key.invite(self.rng.random(), NEVER, u32::MAX, Vec::new()));
