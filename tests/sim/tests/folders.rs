@@ -142,3 +142,22 @@ fn a_write_to_a_blob_before_its_forgotten_write_is_heard_of_replaces_it_everywhe
     assert!(versions(&world, blob(2)).iter().all(|versions| *versions == [other.version]), "what it did not write to is kept");
     assert_ne!(world.id(0), blind.version.origin, "by that it has found out");
 }
+
+#[test]
+fn a_disk_and_its_copy_may_make_the_very_same_tombstone() {
+    let mut world = network();
+    world.crash(0, gossip_cdn_sim::world::Unsynced::KeepAll);
+    let copy = world.copy_disk(0, Again::Unawares);
+    // The clocks are behind the blob's stamp, so both nodes count on from that stamp.
+    world.leap(-60_000);
+    let cuts = [0, copy].map(|host| world.split([host]));
+    let [ours, theirs] = [0, copy].map(|host| {
+        world.start(host);
+        write(&mut world, host, Wish::delete(blob(3))).version
+    });
+    assert_eq!(ours, theirs);
+    cuts.into_iter().for_each(|cut| world.mend(cut));
+    world.run_for(seconds(120));
+    assert_at_rest(&world);
+    assert!(is_deleted(&world, blob(3)));
+}
