@@ -1,6 +1,6 @@
 """Measures the S3 API of the release binary, one node beside one of Garage, in turn.
 
-Needs wrk, Garage (`cargo install garage`) and `cargo build --release --features jemalloc`. Both servers log every
+Needs wrk, nginx, Garage (`cargo install garage`) and `cargo build --release --features jemalloc`. Both servers log every
 request into a file, and answer a write when the disk has it. A missed goal is only a figure; a failed request is an
 error.
 """
@@ -46,9 +46,24 @@ def node():
     return Node("--s3-bucket", BUCKET, log=open(FOLDER / "node.log", "a"))
 
 
-def garage():
+def free_address():
     with socket.create_server(("127.0.0.1", 0)) as free:
-        address = free.getsockname()
+        return free.getsockname()
+
+
+def sink():
+    """A server that says yes at once, and neither checks nor stores. It shows what a client needs for itself."""
+    address = free_address()
+    answers = "if ($request_method = GET) { return 200 '<ListBucketResult/>'; } return 200;"
+    server = "listen %s:%d; access_log off; " % address + answers
+    (FOLDER / "nginx.conf").write_text("daemon off; pid nginx.pid; events {} http { server { %s } }" % server)
+    atexit.register(subprocess.Popen(["nginx", "-e", "stderr", "-p", FOLDER, "-c", "nginx.conf"]).terminate)
+    eventually(lambda: socket.socket().connect_ex(address) == 0)
+    return "%s:%d" % address
+
+
+def garage():
+    address = free_address()
     settings = (SCRIPTS / "garage.toml").read_text().format(at=FOLDER, secret=SECRET, authority="%s:%d" % address)
     (FOLDER / "garage.toml").write_text(settings)
     os.environ.update(GARAGE_DEFAULT_ACCESS_KEY=KEY, GARAGE_DEFAULT_SECRET_KEY=SECRET, GARAGE_DEFAULT_BUCKET=BUCKET)
@@ -146,10 +161,13 @@ parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-
 arguments = parser.parse_args()
 Node.binary = arguments.binary
 if rows := [ROWS[name] for name in arguments.rows if name in ROWS]:
-    servers = node().authority, garage()
+    servers = {"Garage": garage(), "node": node().authority}
 for row in rows:
-    turns = [[row(server, turn) for server in servers] for turn in range(arguments.pairs)]
-    ours, theirs = map(median, zip(*turns))
-    print(f"{row.__doc__}: {ours:.2f}, Garage {theirs:.2f}, ratio {median(a / b for a, b in turns):.2f}", flush=True)
+    compared = servers | ({"a server that does nothing": sink()} if row is sync else {})
+    turns = [{name: row(server, turn) for name, server in compared.items()} for turn in range(arguments.pairs)]
+    print(row.__doc__)
+    for name in compared:
+        ratio = median(turn[name] / turn["Garage"] for turn in turns)
+        print(f"  {name}: {median(turn[name] for turn in turns):.2f}, {ratio:.2f} of Garage", flush=True)
 if "memory" in arguments.rows:
     memory()
