@@ -130,11 +130,16 @@ impl Store {
 }
 
 impl Shared {
+    /// Whether spare files may make way.
+    pub(crate) fn may_shed(&self) -> bool {
+        self.vault.get().is_some_and(|link| !link.is_lost())
+    }
+
     /// The bytes of payloads on the disk: those that must stay, and those that can make way.
     fn kept_and_cached(&self) -> (u64, u64) {
         let usage = lock(&self.usage);
         let vault = usage.vault.unwrap_or_default();
-        let spare = if self.vault.get().is_some_and(|link| link.is_lost()) { 0 } else { vault.spare_bytes };
+        let spare = if self.may_shed() { vault.spare_bytes } else { 0 };
         let (here, loose) = ((usage.payload_bytes + vault.spare_bytes).saturating_sub(vault.bytes), usage.cached_bytes + spare);
         (here.saturating_sub(loose), loose)
     }

@@ -130,7 +130,7 @@ pub(crate) struct VaultLink {
 }
 
 impl VaultLink {
-    /// Whether the marker was gone or another node's at the last look. A spare file may be the only copy then.
+    /// Whether the marker was gone or another node's at the last answer. A spare file may be the only copy then.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(*lock(&self.marked), Err(VaultFault::Unmarked | VaultFault::Foreign(..)))
     }
@@ -144,7 +144,9 @@ impl VaultLink {
             if named == me.to_string() { Ok(me) } else { Err(VaultFault::Foreign(named, me)) }
         };
         let found = read();
-        lock(&self.marked).clone_from(&found);
+        if !(self.is_lost() && matches!(found, Err(VaultFault::Failed(_)))) {
+            lock(&self.marked).clone_from(&found);
+        }
         found.map(drop)
     }
 
@@ -171,7 +173,7 @@ impl VaultLink {
 impl Store {
     /// Gives the store its vault, before anything reads payloads. The folder needs this vault from then on.
     pub async fn attach(&self, objects: Arc<dyn Vault>) -> Result<Porter, VaultFault> {
-        let marked = Mutex::new(Err(VaultFault::Unmarked));
+        let marked = Mutex::new(Err(VaultFault::Failed("the marker was not read yet".into())));
         let link = Arc::new(VaultLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
         let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().vault.is_none());
         spawn_blocking(move || claiming.claim(me, is_new)).await.map_err(io::Error::other)??;

@@ -224,7 +224,10 @@ async fn spare_files_stay_while_the_bucket_is_empty() {
     scene.carry().await;
     let objects = std::mem::take(&mut *lock(&scene.vault.objects));
     assert!(scene.porter.look().await.is_err());
+    scene.vault.is_away.store(true, Ordering::Relaxed);
+    assert!(scene.porter.look().await.is_err());
     assert!(!scene.squeeze().await && scene.reads());
+    scene.vault.is_away.store(false, Ordering::Relaxed);
     *lock(&scene.vault.objects) = objects;
     scene.porter.look().await.unwrap();
     assert!(scene.squeeze().await && scene.reads());

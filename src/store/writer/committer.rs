@@ -168,7 +168,7 @@ impl Committer {
                 Request::Payload(..) | Request::Reopen(_) | Request::MakeWay(_) | Request::Wake => (),
             }
         }
-        changes.evict(self.shared.excess(), &self.shared.space)?;
+        changes.evict(self.shared.excess(), &self.shared)?;
         // An incarnation that was raised before belongs to the old key.
         if let Some(secret) = key {
             let papers = lock(&self.shared.identity).papers.clone();

@@ -11,17 +11,17 @@ use redb::Error;
 use super::Batch;
 use super::vaulting::ByHash;
 use crate::space::SpaceState;
-use crate::{INLINE_MAX, lock, tables};
+use crate::{INLINE_MAX, Shared, lock, tables};
 
 /// The hand passes at most so many payloads in a commit. In the second half of them it spares none.
 const MAX_PASSED: usize = 2048;
 
 impl Batch<'_> {
     /// Removes about so many bytes of cache, and then of spare files.
-    pub(crate) fn evict(&mut self, bytes: u64, space: &SpaceState) -> Result<(), Error> {
-        let left = self.turn_hand(tables::CACHE, bytes, space, Self::remove_cache)?;
-        if self.outcome.usage.vault.is_some() {
-            self.turn_hand(tables::SPARE, left, space, |batch, hash, _| batch.shed(hash))?;
+    pub(crate) fn evict(&mut self, bytes: u64, shared: &Shared) -> Result<(), Error> {
+        let left = self.turn_hand(tables::CACHE, bytes, &shared.space, Self::remove_cache)?;
+        if shared.may_shed() {
+            self.turn_hand(tables::SPARE, left, &shared.space, |batch, hash, _| batch.shed(hash))?;
         }
         Ok(())
     }
