@@ -8,6 +8,7 @@
 //! closes.
 
 mod demo;
+mod doors;
 mod open_files;
 mod vault;
 
@@ -29,7 +30,7 @@ use gossip_cdn_protocol::admission::{Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
 use gossip_cdn_shell::certificate::Certificate;
 use gossip_cdn_shell::events::Streams;
-use gossip_cdn_shell::guard::{self, Guards, Hosts, Origins};
+use gossip_cdn_shell::guard::{Guards, Hosts, Origins};
 use gossip_cdn_shell::service::Ready;
 use gossip_cdn_shell::tasks::Tasks;
 use gossip_cdn_shell::{problem, request, serve};
@@ -442,10 +443,7 @@ fn serve(
             .configure(|config| gossip::configure(config, peers))
             .configure(public.clone())
             .default_service(web::to(problem::not_found))
-            .wrap(from_fn(http::admit))
-            .wrap(from_fn(guard::keep_out))
-            .wrap(from_fn(s3::divert))
-            .wrap(from_fn(http::serve_sites))
+            .wrap(from_fn(doors::choose))
             .wrap(from_fn(request::observe))
     };
     let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls) };

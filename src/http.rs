@@ -59,7 +59,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::body::{EitherBody, MessageBody};
+use actix_web::body::BoxBody;
 use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResponse};
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
@@ -84,7 +84,7 @@ use crate::peers::reports::Reports;
 pub use auth::{ACCESS_KEY, NO_SECRET};
 use keys::KeyPath;
 use patience::Patience;
-pub use site::serve_sites;
+pub use site::Site;
 
 /// What clients without a token get at a node of a closed network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -319,24 +319,21 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
     }
 }
 
-/// Middleware: keeps strangers out of a closed network, and answers `HEAD` like `GET`, except for payloads, whose own
+/// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for payloads, whose own
 /// `HEAD` reads none.
-pub async fn admit<B: MessageBody + 'static>(
-    request: ServiceRequest,
-    next: Next<B>,
-) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
+pub async fn admit(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     let is_payload = links::is_payload(request.path());
     let reach = match examine(request.request()).await {
         Ok(reach) => reach,
         Err(fault) => {
             let problem = if is_payload { download::shared(fault) } else { Problem::from(fault) };
-            return Ok(request.error_response(problem).map_into_right_body());
+            return Ok(request.error_response(problem));
         }
     };
     let is_payload = is_payload || request.extensions().contains::<KeyPath>();
     let mut answer = if is_payload { next.call(request).await? } else { request::head_as_get(request, next).await? };
     reach.confine(answer.headers_mut());
-    Ok(answer.map_into_left_body())
+    Ok(answer)
 }
 
 /// Checks the rights of a request, and notes for the routes which key it names.

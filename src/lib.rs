@@ -37,6 +37,7 @@
 //! | who may call `/gossip/` | `gossip.rs` |
 //! | what a stranger can make a node remember | `protocol/membership/acquaintance.rs`, `protocol/history/replica/hearing.rs` |
 //! | the GUID of a key, and valid names | `protocol/object.rs` |
+//! | which door a request takes | `app/doors.rs` |
 //! | which requests are for S3, and their key pairs | `s3/screening.rs`, `http/auth/signer.rs` |
 //! | what an upload does | `blobs/put.rs` |
 //! | how two nodes find their differences | `protocol/reconciliation.rs` |

@@ -44,10 +44,11 @@ use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
 use send_wrapper::SendWrapper;
 
-pub use self::bridge::divert;
+pub use self::bridge::serve;
 pub use self::completion::Completions;
 use self::errors::Failure;
 pub use self::multipart::sweep;
+pub use self::screening::is_s3;
 use crate::http::Context;
 use crate::http::auth::Signer;
 use crate::http::body::Body;

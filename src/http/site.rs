@@ -16,7 +16,7 @@ use gossip_cdn_store::KeyQuery;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-pub use self::hosts::serve_sites;
+pub use self::hosts::Site;
 pub(super) use self::zip::Zips;
 use super::Context;
 use super::download::{self, DownloadQuery, is_set};

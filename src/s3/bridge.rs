@@ -5,11 +5,10 @@ use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
-use actix_web::body::{EitherBody, MessageBody, SizedStream};
+use actix_web::body::SizedStream;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
-use actix_web::middleware::Next;
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -38,16 +37,8 @@ static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
     Arc::new(StaticConfigProvider::new(Arc::new(config)))
 });
 
-/// Middleware: answers the requests of S3 clients, and passes all others on.
-pub async fn divert<B: MessageBody + 'static>(request: ServiceRequest, next: Next<B>) -> actix_web::Result<ServiceResponse<EitherBody<B>>> {
-    if screening::is_s3(request.request()) {
-        Ok(Box::pin(serve(request)).await?.map_into_right_body())
-    } else {
-        Ok(next.call(request).await?.map_into_left_body())
-    }
-}
-
-async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
+/// Answers the request of an S3 client.
+pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
     let (context, guards, completions, payload) = request.extract::<(Data<Context>, _, _, _)>().await?;
     let call = Rc::new(Call {
         request: request.request().clone(),

@@ -27,7 +27,7 @@ pub(super) fn parameters(request: &HttpRequest) -> impl Iterator<Item = (Cow<'_,
 }
 
 /// Whether an S3 client sent the request, or a browser that is about to send one.
-pub(super) fn is_s3(request: &HttpRequest) -> bool {
+pub fn is_s3(request: &HttpRequest) -> bool {
     // CloudFront adds `x-amz-cf-id` to the requests of all clients, and `x-amz-meta-` is for plain uploads too.
     let is_amz = |name: &str| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && !name.starts_with("x-amz-meta-");
     let has_header = request.headers().iter().any(|(name, value)| match name.as_str() {

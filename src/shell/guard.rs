@@ -158,13 +158,20 @@ pub struct Guards {
     pub origins: Origins,
 }
 
+impl Guards {
+    /// Refuses a request that one of them does not allow.
+    pub fn check(&self, request: &RequestHead) -> Result<(), Problem> {
+        self.hosts.check(request).and_then(|()| self.origins.check(request))
+    }
+}
+
 /// Middleware: refuses requests that the application's [`Guards`] do not allow.
 pub async fn keep_out<B: MessageBody + 'static>(
     guards: Data<Guards>,
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<EitherBody<B>>, Error> {
-    match guards.hosts.check(request.head()).and_then(|()| guards.origins.check(request.head())) {
+    match guards.check(request.head()) {
         Ok(()) => Ok(next.call(request).await?.map_into_left_body()),
         Err(problem) => Ok(request.error_response(problem).map_into_right_body()),
     }

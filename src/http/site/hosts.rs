@@ -3,10 +3,7 @@
 //! The scripts of such a bucket run, and can send any request to that name. So no such request reaches an API of the
 //! node.
 
-use actix_web::body::{EitherBody, MessageBody};
-use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::Method;
-use actix_web::middleware::Next;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_shell::guard;
@@ -17,17 +14,24 @@ use crate::http::keys::KeyPath;
 use crate::http::stage::Stage;
 use crate::http::{Context, auth, download, page};
 
-/// Middleware, outside those of all APIs: answers every request to the name of a bucket.
-pub async fn serve_sites<B: MessageBody + 'static>(
-    request: ServiceRequest,
-    next: Next<B>,
-) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
-    let context = request.app_data::<Data<Context>>().filter(|context| !context.settings.sites.is_empty());
-    let site = context.and_then(|context| Some((context, context.settings.sites.get(&guard::host_name(request.head())?)?)));
-    let Some((context, bucket)) = site else { return Ok(next.call(request).await?.map_into_left_body()) };
-    // The box keeps the future of all other requests small.
-    let answer = Box::pin(answer(request.request(), context, bucket)).await.unwrap_or_else(HttpResponse::from_error);
-    Ok(request.into_response(answer).map_into_right_body())
+/// A request to the name of a bucket.
+pub struct Site<'request> {
+    request: &'request HttpRequest,
+    context: &'request Data<Context>,
+    bucket: &'request str,
+}
+
+impl<'request> Site<'request> {
+    /// `None` if the request names another host.
+    pub fn of(request: &'request HttpRequest) -> Option<Self> {
+        let context = request.app_data::<Data<Context>>().filter(|context| !context.settings.sites.is_empty())?;
+        Some(Self { request, context, bucket: context.settings.sites.get(&guard::host_name(request.head())?)? })
+    }
+
+    /// Answers the request from the bucket.
+    pub async fn serve(self) -> HttpResponse {
+        answer(self.request, self.context, self.bucket).await.unwrap_or_else(HttpResponse::from_error)
+    }
 }
 
 async fn answer(request: &HttpRequest, context: &Data<Context>, bucket: &str) -> Result<HttpResponse, Problem> {
