@@ -131,7 +131,8 @@ enum What {
         #[arg(long, default_value_t = 1024)]
         mebibytes: u64,
     },
-    /// One of five nodes dies for good under reads and writes, and its copies come back.
+    /// One of five nodes dies for good under reads and writes, and its copies come back. The nodes take their rate from
+    /// `GOSSIP_CDN_REPAIR_RATE`.
     Repair(placement::Size),
     /// A node with a tenth of the blobs' size serves all of them.
     Small(placement::Size),

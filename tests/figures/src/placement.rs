@@ -100,7 +100,7 @@ pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
     let (before, start) = (received(&network), Instant::now());
     let is_whole = || counted(&network.nodes[0]).iter().all(|(size, copies)| *size < SMALLEST || *copies >= COPIES as u64);
     let busy = traffic(&network, &blobs, &mut written, |rounds| rounds % 5 == 0 && is_whole())?;
-    report.note("from the death to 3 copies, with away=10s and 64 MiB/s for each node", &Amount::Time(start.elapsed()).to_string());
+    report.note("from the death to 3 copies, with away=10s", &Amount::Time(start.elapsed()).to_string());
     settle(&network)?;
     report.row("received, per byte that the lost node kept", ratio(received(&network) - before, lost), Amount::Factor(1.1));
     report.row("GET p99 meanwhile; the goal is three times that before", Amount::Time(busy), Amount::Time(calm * 3));
