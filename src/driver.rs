@@ -244,6 +244,7 @@ impl Driver {
                     Input::Joined(call, answer)
                 });
             }
+            Errand::Hurry(transfer) => self.transfers.hurry(transfer),
             Errand::Fetch(fetch) => {
                 let transfer = fetch.transfer;
                 let (changes, wanted) = (changes.clone(), changes.of_fetch(&fetch));

@@ -12,6 +12,7 @@ mod connector;
 pub mod lan;
 mod relay;
 pub mod reports;
+mod throttle;
 mod transfers;
 
 use std::fmt::Debug;

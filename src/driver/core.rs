@@ -39,6 +39,7 @@ pub(super) enum Errand {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),
     Fetch(Fetch),
+    Hurry(protocol::io::TransferId),
     Inspect(PeerCall, Vec<protocol::ContentHash>),
     Heartbeat(Heartbeat),
 }
@@ -218,6 +219,7 @@ impl Core {
             Output::Join(call, address, join) => self.errands.push(Errand::Join(call, address, Box::new(join))),
             Output::Inspect(call, hashes) => self.errands.push(Errand::Inspect(call, hashes)),
             Output::Fetch(fetch) => self.errands.push(Errand::Fetch(fetch)),
+            Output::Hurry(transfer) => self.errands.push(Errand::Hurry(transfer)),
             Output::Heartbeat(heartbeat) => self.errands.push(Errand::Heartbeat(heartbeat)),
             Output::Persist(persist) => {
                 let told = self.changes.of_persist(&persist);

@@ -8,8 +8,10 @@
 //! If there is no room for a payload, no holder is asked for it. This is a state of the node, not a fault of a holder,
 //! and is logged now and then, not each time.
 //!
-//! A transfer ends if its holder sends nothing or too little: every answer has to keep a [`Pace`].
+//! A transfer ends if its holder sends nothing or too little: every answer has to keep a [`Pace`]. A repair
+//! pauses between its parts ([`Throttle`]) until the core hurries it.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -22,15 +24,16 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::io::{Fetch, FetchFault, Target};
+use gossip_cdn_protocol::io::{Fetch, FetchFault, Target, TransferId};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::wire::{Envelope, PayloadRequest, PayloadsRequest};
 use gossip_cdn_store::{Next, Part, PutFault, ReceiveFault, Store};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
+use super::throttle::{LeakyBucket, Rate, Throttle};
 use super::{client, head, own_key, url};
 
 /// How long a holder may send nothing.
@@ -72,11 +75,13 @@ impl Pace {
 }
 
 type Results = Vec<(ContentHash, Result<(), FetchFault>)>;
-type TransferOrder = (Fetch, oneshot::Sender<Results>);
+type TransferOrder = (Fetch, watch::Receiver<Rate>, oneshot::Sender<Results>);
 
 /// Passes the driver's fetches to the courier.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Transfers {
+    /// The rates of the transfers under way.
+    rates: BTreeMap<TransferId, watch::Sender<Rate>>,
     orders: mpsc::Sender<TransferOrder>,
 }
 
@@ -92,19 +97,28 @@ impl Transfers {
     /// Makes the handle and its courier, for a node of that cluster.
     pub fn new(store: Store, cluster: String) -> (Self, Courier) {
         let (sender, receiver) = mpsc::channel(gossip_cdn_protocol::transfer::MAX_RUNNING);
-        (Self { orders: sender }, Courier { orders: receiver, store, cluster })
+        (Self { rates: BTreeMap::new(), orders: sender }, Courier { orders: receiver, store, cluster })
     }
 
     /// Fetches payloads; resolves when each is durable here or has failed.
-    pub fn fetch(&self, fetch: Fetch) -> impl Future<Output = Results> + use<> {
+    pub fn fetch(&mut self, fetch: Fetch) -> impl Future<Output = Results> + use<> {
+        self.rates.retain(|_, rate| !rate.is_closed());
+        let rate = self.rates.entry(fetch.transfer).or_insert(watch::Sender::new(fetch.rate)).subscribe();
         let orders = self.orders.clone();
         async move {
             let failed = refused(&fetch);
             let (sender, receiver) = oneshot::channel();
-            if orders.send((fetch, sender)).await.is_err() {
+            if orders.send((fetch, rate, sender)).await.is_err() {
                 return failed;
             }
             receiver.await.unwrap_or(failed)
+        }
+    }
+
+    /// Lets a transfer go on at full speed, if it still runs.
+    pub fn hurry(&self, transfer: TransferId) {
+        if let Some(rate) = self.rates.get(&transfer) {
+            rate.send_replace(None);
         }
     }
 }
@@ -117,22 +131,25 @@ impl Courier {
         self.store.room_for(bytes).unwrap_or(true)
     }
 
-    /// Runs until every [`Transfers`] is gone. Must run on a thread with a local task set.
+    /// Runs until its [`Transfers`] is gone. Must run on a thread with a local task set.
     pub async fn run(mut self) {
         let client = client(&own_key(&self.store));
-        let mut said = None;
+        let (mut said, bucket) = (None, LeakyBucket::new());
         let mut running: FuturesUnordered<LocalBoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
             tokio::select! {
                 order = self.orders.recv() => match order {
-                    Some((fetch, done)) if !self.has_room(&fetch) => {
+                    Some((fetch, _, done)) if !self.has_room(&fetch) => {
                         if said.is_none_or(|said: Instant| said.elapsed() > SAID) {
                             said = Some(Instant::now());
                             tracing::warn!("no disk space for payloads of other nodes: they are fetched when there is some (--space, --reserve)");
                         }
                         drop(done.send(refused(&fetch)));
                     }
-                    Some((fetch, done)) => running.push(Box::pin(carry(client.clone(), self.store.clone(), head(&self.store, &self.cluster), fetch, done))),
+                    Some((fetch, rate, done)) => {
+                        let head = head(&self.store, &self.cluster);
+                        running.push(Box::pin(carry(client.clone(), self.store.clone(), head, bucket.throttle(rate), fetch, done)));
+                    }
                     None => return,
                 },
                 Some(()) = running.next() => {}
@@ -146,8 +163,7 @@ fn refused(fetch: &Fetch) -> Results {
     fetch.wants.iter().map(|missing| (missing.hash, Err(FetchFault::Local))).collect()
 }
 
-async fn carry(client: Client, store: Store, head: Envelope<()>, fetch: Fetch, mut done: oneshot::Sender<Results>) {
-    let holder = &fetch.from;
+async fn carry(client: Client, store: Store, head: Envelope<()>, throttle: Throttle, fetch: Fetch, mut done: oneshot::Sender<Results>) {
     let results = async {
         // Other transfers may have taken the room. The payloads that are left out count as failed.
         let (mut wants, mut bookings) = (Vec::new(), Vec::new());
@@ -160,9 +176,9 @@ async fn carry(client: Client, store: Store, head: Envelope<()>, fetch: Fetch, m
         match &wants[..] {
             [] => refused(&fetch),
             [missing] if missing.size > SMALL => {
-                vec![(missing.hash, fetch_large(&client, &store, &head, holder, missing).await)]
+                vec![(missing.hash, fetch_large(&client, &store, &head, throttle, &fetch.from, missing).await)]
             }
-            wants => fetch_small(&client, &store, &head, holder, wants).await,
+            wants => fetch_small(&client, &store, &head, &fetch.from, wants).await,
         }
     };
     tokio::select! {
@@ -215,23 +231,37 @@ where
     }
 }
 
-async fn fetch_large(client: &Client, store: &Store, head: &Envelope<()>, holder: &Target, missing: &Missing) -> Result<(), FetchFault> {
+async fn fetch_large(
+    client: &Client,
+    store: &Store,
+    head: &Envelope<()>,
+    mut throttle: Throttle,
+    holder: &Target,
+    missing: &Missing,
+) -> Result<(), FetchFault> {
     let (begun, Missing { hash, size, .. }) = (store.clone(), missing.clone());
     // This blocks while it reads what an earlier run left of the payload.
     let incoming = spawn_blocking(move || begun.incoming(hash, size));
     let mut incoming = incoming.await.map_err(|_| FetchFault::Local)?.map_err(|fault| local(missing, &fault))?;
     incoming.comes_from(holder.id);
     loop {
-        match incoming.next().await {
-            Next::Part(part) => match fetch_part(client, store, head, holder, (missing, Arc::new(part))).await {
-                // Another transfer has the part, and this holder is too slow to get another one for now.
-                Err(PartFault::Lost) if !incoming.is_over() => return Err(FetchFault::Busy),
-                Ok(()) | Err(PartFault::Lost) => {}
-                Err(PartFault::Failed(fault)) => return Err(fault),
-            },
+        tokio::select! {
+            () = throttle.turn() => {}
+            () = incoming.ended() => {}
+        }
+        let part = match incoming.next().await {
+            Next::Part(part) => part,
             Next::Whole => return incoming.finish().await.map_err(|fault| local(missing, &fault)),
             // The payload came another way, or is no longer needed. The holder is not at fault.
             Next::Over => return incoming.finish().await.map_err(|_| FetchFault::Busy),
+        };
+        let range = part.range();
+        let fetching = fetch_part(client, store, head, holder, (missing, Arc::new(part)));
+        match throttle.count(range.end - range.start, fetching).await {
+            // Another transfer has the part, and this holder is too slow to get another one for now.
+            Err(PartFault::Lost) if !incoming.is_over() => return Err(FetchFault::Busy),
+            Ok(()) | Err(PartFault::Lost) => {}
+            Err(PartFault::Failed(fault)) => return Err(fault),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The inputs and outputs of the core.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::admission::{Expulsion, NotAdmitted};
@@ -85,6 +86,8 @@ pub enum Output {
     Persist(Persist),
     /// Fetch payloads from a holder, verify them, make them durable; report with [`Input::Fetched`].
     Fetch(Fetch),
+    /// Let a throttled transfer go on at full speed, if it still runs.
+    Hurry(TransferId),
     /// Read every byte of these copies for a peer's request; report with [`Input::Inspected`].
     Inspect(PeerCall, Vec<ContentHash>),
     /// Send this to all nodes on the local network, as JSON.
@@ -225,6 +228,8 @@ pub struct Fetch {
     pub wants: Vec<Missing>,
     /// Those of them that become cache, because only readers want them.
     pub cache: Vec<ContentHash>,
+    /// If the transfer is throttled: the bytes a second that all throttled transfers may take together.
+    pub rate: Option<NonZeroU64>,
 }
 
 /// Why a fetch of a payload failed.

@@ -18,8 +18,12 @@
 //!    holder left.
 //! 5. If a client waits, its payload comes first, and strangers are asked when the nodes that surely have it are busy.
 //! 6. Records may disagree on the size of a payload; then one of them lies. Each claim is tried in turn.
+//! 7. A large payload that only a repair wants is **throttled**: it comes at the repair rate. Such a transfer lasts
+//!    long, so it does not count for its peer. At most [`MAX_THROTTLED`] run at once, each from another peer, and one
+//!    payload does not get them all. If a reader or an upload wants the payload too, its transfers are hurried.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
@@ -37,12 +41,14 @@ pub const MAX_WANTS: usize = 4096;
 pub const REFILL_BELOW: usize = MAX_RUNNING * MAX_BATCH;
 /// Most transfers at once.
 pub const MAX_RUNNING: usize = 8;
-/// Most transfers from one peer at once.
+/// Most transfers from one peer at once, besides a throttled one.
 pub const MAX_RUNNING_PER_PEER: usize = 2;
 /// Most transfers of large payloads at once.
 pub const MAX_LARGE: usize = MAX_RUNNING - 2;
 /// Most transfers of large payloads from one peer at once.
 pub const MAX_LARGE_PER_PEER: usize = MAX_RUNNING_PER_PEER - 1;
+/// Most throttled transfers at once. They leave half of the room for large payloads to uploads and readers.
+pub const MAX_THROTTLED: usize = MAX_LARGE / 2;
 /// Payloads of at least so many bytes are fetched from several holders at once. A guess: for a smaller one, finding a
 /// second holder takes longer than it saves.
 pub const PARALLEL_FROM: u64 = 16 << 20;
@@ -82,8 +88,18 @@ struct Want {
     ready: (Instant, u64),
     pause: Duration,
     waiters: Vec<ClientCall>,
-    /// Only readers want it. It may take the room of a small transfer, so that they do not wait for a repair.
+    /// Only readers want it. It may take the room of a small transfer, so that they do not wait for a large one.
     is_cache: bool,
+    /// The repair rate, as long as only a repair wants it.
+    rate: Option<NonZeroU64>,
+}
+
+/// Which limits a transfer counts for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    Small,
+    Large,
+    Throttled,
 }
 
 /// Which node to ask for a payload.
@@ -111,6 +127,14 @@ impl Want {
             self.claims.push_back(claim);
         }
         self.claims.truncate(MAX_CLAIMS);
+    }
+
+    fn lane(&self) -> Lane {
+        match self.rate {
+            _ if self.missing.size <= SMALL => Lane::Small,
+            None => Lane::Large,
+            Some(_) => Lane::Throttled,
+        }
     }
 
     /// Whether one more holder may be asked.
@@ -143,7 +167,7 @@ struct Running {
     from: NodeId,
     /// Transfers from all nodes of a guest count as from one peer.
     account: NodeId,
-    large: bool,
+    lane: Lane,
     hashes: BTreeSet<ContentHash>,
 }
 
@@ -155,6 +179,7 @@ pub struct Transfers {
     /// Wants whose holders are all busy, until a transfer ends.
     blocked: BTreeSet<ContentHash>,
     running: BTreeMap<TransferId, Running>,
+    hurried: Vec<TransferId>,
     /// Numbers both wants, to serve them in order of arrival, and transfers.
     next: u64,
 }
@@ -179,6 +204,13 @@ impl Transfers {
         want.candidates.drain(..surplus);
         want.claim(missing, waiter.is_some());
         want.is_cache &= waiter.is_some();
+        if want.rate.take().is_some() {
+            let is_throttled = |transfer: &&TransferId| self.running.get(transfer).is_some_and(|running| running.lane == Lane::Throttled);
+            self.hurried.extend(want.running.iter().filter(is_throttled));
+            if self.blocked.remove(&hash) {
+                self.ready.insert((want.ready.0, want.ready.1, hash));
+            }
+        }
         let taken = waiter.is_none() || want.waiters.len() < MAX_WAITERS;
         want.waiters.extend(waiter.filter(|_| taken));
         let (idle, ready) = (want.running.is_empty(), want.has_room() && !self.blocked.contains(&hash));
@@ -200,9 +232,26 @@ impl Transfers {
         taken
     }
 
-    /// Drops a want whose time has not come, unless a transfer has begun.
+    /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if it is wanted already,
+    /// or if there is no room.
+    pub(crate) fn want_as_repair(&mut self, missing: Missing, candidates: &[NodeId], rate: NonZeroU64, at: Instant) -> bool {
+        let hash = missing.hash;
+        let taken = !self.wants(hash) && self.want(missing, candidates, None, at);
+        if let Some(want) = self.wants.get_mut(&hash).filter(|_| taken) {
+            want.rate = Some(rate);
+        }
+        taken
+    }
+
+    /// The transfers that are no longer throttled since the last call.
+    pub(crate) fn take_hurried(&mut self) -> Vec<TransferId> {
+        std::mem::take(&mut self.hurried)
+    }
+
+    /// Drops a repair, or a want whose time has not come, unless a transfer has begun.
     pub(crate) fn drop_planned(&mut self, hash: ContentHash, now: Instant) {
-        if self.wants.get(&hash).is_some_and(|want| want.ready.0 > now && want.running.is_empty() && want.waiters.is_empty()) {
+        let is_planned = |want: &Want| want.rate.is_some() || want.ready.0 > now;
+        if self.wants.get(&hash).is_some_and(|want| is_planned(want) && want.running.is_empty() && want.waiters.is_empty()) {
             self.drop_want(hash);
         }
     }
@@ -233,6 +282,7 @@ impl Transfers {
             pause: FIRST_PAUSE,
             waiters: waiter.into_iter().collect(),
             is_cache: false,
+            rate: None,
         };
         self.wants.insert(hash, want);
         true
@@ -272,10 +322,13 @@ impl Transfers {
     /// Chooses the node to ask for a payload that [`Self::due`] named.
     pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
         let Some(want) = self.wants.get(&hash) else { return Choice::Nobody };
-        let large = want.missing.size > SMALL && !(want.is_cache && want.running.is_empty());
+        let lane = if want.is_cache && want.running.is_empty() { Lane::Small } else { want.lane() };
+        if lane == Lane::Throttled && want.running.len() + 1 >= MAX_THROTTLED {
+            return Choice::AllBusy;
+        }
         let at_it: Vec<NodeId> = want.running.iter().filter_map(|transfer| self.holder(*transfer)).collect();
         let candidates: Vec<NodeId> = want.usable(members).filter(|node| !at_it.contains(node)).collect();
-        if let Some(candidate) = candidates.iter().find(|node| self.is_free(members.account(**node), large)) {
+        if let Some(candidate) = candidates.iter().find(|node| self.is_free(members.account(**node), lane)) {
             return Choice::Holder(*candidate);
         }
         if !candidates.is_empty() && want.waiters.is_empty() && at_it.is_empty() {
@@ -283,25 +336,30 @@ impl Transfers {
         }
         let except: Vec<NodeId> = want.tried.iter().chain(&candidates).chain(&at_it).copied().collect();
         let strangers = if want.has_asked_strangers() { vec![] } else { members.pick_some(RANDOM_TRIES, &except, rng) };
-        match strangers.iter().copied().find(|stranger| self.is_free(members.account(*stranger), large)) {
+        match strangers.iter().copied().find(|stranger| self.is_free(members.account(*stranger), lane)) {
             Some(stranger) => Choice::Holder(stranger),
             None if candidates.is_empty() && strangers.is_empty() => Choice::Nobody,
             None => Choice::AllBusy,
         }
     }
 
-    fn is_free(&self, node: NodeId, large: bool) -> bool {
-        let count = |large_only: bool, of: Option<NodeId>| {
-            let counts = |running: &&Running| (running.large || !large_only) && of.is_none_or(|of| running.account == of);
-            self.running.values().filter(counts).count()
-        };
-        let room = count(false, Some(node)) < MAX_RUNNING_PER_PEER;
-        room && (!large || count(true, Some(node)) < MAX_LARGE_PER_PEER && count(true, None) < MAX_LARGE)
+    fn is_free(&self, node: NodeId, lane: Lane) -> bool {
+        let in_lane = |lane| self.running.values().filter(move |running| running.lane == lane);
+        let of_peer = |lane| in_lane(lane).filter(|running| running.account == node).count();
+        let peer_has_room = of_peer(Lane::Small) + of_peer(Lane::Large) < MAX_RUNNING_PER_PEER;
+        let throttled = in_lane(Lane::Throttled).count();
+        let large_fits = in_lane(Lane::Large).count() + throttled < MAX_LARGE;
+        match lane {
+            Lane::Small => peer_has_room,
+            Lane::Large => large_fits && peer_has_room && of_peer(lane) < MAX_LARGE_PER_PEER,
+            Lane::Throttled => large_fits && throttled < MAX_THROTTLED && of_peer(lane) == 0,
+        }
     }
 
     /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches others with it.
     pub fn start(&mut self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Option<Fetch> {
         let target = members.target(from)?;
+        let (lane, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.rate))?;
         let hashes = self.batch(hash, from, members, now);
         let transfer = TransferId(self.number());
         let mut wants = Vec::with_capacity(hashes.len());
@@ -317,9 +375,8 @@ impl Transfers {
             }
         }
         let cache = hashes.iter().copied().filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache)).collect();
-        let large = wants.first().is_some_and(|missing| missing.size > SMALL);
-        self.running.insert(transfer, Running { from, account: members.account(from), large, hashes: hashes.into_iter().collect() });
-        Some(Fetch { transfer, from: target, wants, cache })
+        self.running.insert(transfer, Running { from, account: members.account(from), lane, hashes: hashes.into_iter().collect() });
+        Some(Fetch { transfer, from: target, wants, cache, rate: rate.filter(|_| lane == Lane::Throttled) })
     }
 
     /// The holders of a payload are all busy, so it waits for the end of a transfer.

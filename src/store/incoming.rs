@@ -141,6 +141,16 @@ impl Incoming {
         Some(Next::Part(Part { shared: Arc::clone(&self.shared), arrival: Arc::clone(&self.arrival), lease, range }))
     }
 
+    /// Waits until all bytes are here, or the payload is no longer missing.
+    pub async fn ended(&self) {
+        let has_ended = || {
+            let state = self.arrival.state();
+            state.over || state.parts.is_complete()
+        };
+        let mut changed = self.arrival.changed.subscribe();
+        while !has_ended() && changed.changed().await.is_ok() {}
+    }
+
     /// Whether the payload is no longer missing, and has no readers.
     pub fn is_over(&self) -> bool {
         self.arrival.is_pointless(&self.arrival.state())

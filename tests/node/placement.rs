@@ -77,3 +77,20 @@ fn a_guest_publishes_no_more_than_it_gives_and_changes_no_setting() {
     ada.upload("b", &noise(3000, 3));
     assert!(ada.post_with("/-/placement?copies=1", &[], b"").problem(403).contains("founder"));
 }
+
+#[test]
+fn a_repair_pauses_inside_a_blob_but_delays_neither_uploads_nor_readers() {
+    let (mut network, large) = (Network::placed(2, &[64 * MIB, 0, 0]), noise(17_000_000, 1));
+    let path = network.nodes[0].upload("large", &large);
+    network.converge();
+    network.nodes[1].server.kill();
+    // At this rate, the first part of 4 MiB is worth an hour.
+    network.nodes[1].restart_with(&["--bootstrap", &network.bootstrap.url, "--space", "64MiB", "--repair-rate", "1kB"]);
+    let received = || network.nodes[1].status()["transfers"]["payload_bytes_received"].as_u64().unwrap();
+    eventually("the first part has come", || received() > 4 * MIB);
+
+    assert_eq!(network.nodes[0].put("/new?copies=2", &noise(200_000, 3)).status, 201);
+    assert!(received() < 5 * MIB);
+    assert!(network.nodes[1].get(&path).body == large);
+    eventually("the reader has ended the repair", || network.nodes[1].placement("kept") == 2);
+}

@@ -3,6 +3,7 @@
 //! A review takes payloads from the agenda, and holds a census of those that concern this node. Then the node fetches
 //! what it has to keep, and begins to let go of what its keepers have. Uploads, repairs and drains all go this way.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -22,7 +23,8 @@ use crate::wire::MAX_COUNTED;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(25);
 /// At this review of a payload that lacks copies, a node without room for it makes the others look.
 const RELIEF_AT: u32 = 3;
-/// One payload delays the next fetch at most so long, because a guest may name it with a false size.
+/// One payload delays the next fetch at most so long, because a guest may name it with a false size. A payload
+/// that takes longer shares the rate with the next ones.
 const LONGEST_TURN: Duration = Duration::from_secs(30);
 
 /// What a node does about a payload.
@@ -151,17 +153,20 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         // A payload that no trusted node keeps is in danger, or its size is a lie. It neither waits nor delays others.
-        let is_paced = holders.iter().any(|id| self.membership.trusts(*id));
+        let rate = NonZeroU64::new(self.placing.config.repair_rate).filter(|_| holders.iter().any(|id| self.membership.trusts(*id)));
         // If no transfer is planned, the turns taken so far were those of repairs that were called off.
         if self.transfers.count() == 0 {
             self.placing.next_repair = self.placing.next_repair.min(now.instant + LONGEST_TURN);
         }
-        let at = if is_paced { self.placing.next_repair.max(now.instant) } else { now.instant };
         holders.shuffle(&mut self.rng);
         let candidates: Vec<NodeId> = self.names(payload)?.into_iter().chain(holders).collect();
-        if self.transfers.want(payload.clone(), &candidates, None, at) && is_paced {
-            let micros = payload.size.saturating_mul(1_000_000).checked_div(self.placing.config.repair_rate);
-            self.placing.next_repair = at + Duration::from_micros(micros.unwrap_or(0)).min(LONGEST_TURN);
+        let Some(rate) = rate else {
+            self.transfers.want(payload.clone(), &candidates, None, now.instant);
+            return Ok(());
+        };
+        let at = self.placing.next_repair.max(now.instant);
+        if self.transfers.want_as_repair(payload.clone(), &candidates, rate, at) {
+            self.placing.next_repair = at + Duration::from_micros(payload.size.saturating_mul(1_000_000) / rate).min(LONGEST_TURN);
         }
         Ok(())
     }

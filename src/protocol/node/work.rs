@@ -164,6 +164,7 @@ impl<S: Store> Node<S> {
     }
 
     fn start_transfers(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+        out.extend(self.transfers.take_hurried().into_iter().map(Output::Hurry));
         while let Some(missing) = self.transfers.due(now.instant) {
             let hash = missing.hash;
             match self.transfers.choose(hash, &self.membership, &mut self.rng) {

@@ -79,6 +79,7 @@ impl Played {
                 | Output::Answer(..)
                 | Output::Reply(..)
                 | Output::Fetch(_)
+                | Output::Hurry(_)
                 | Output::Inspect(..)
                 | Output::Heartbeat(_)
                 | Output::Event(_)

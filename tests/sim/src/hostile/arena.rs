@@ -173,7 +173,7 @@ impl Arena {
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Event(Event::Delivered(_)) => self.survived.delivered += 1,
             Output::Stop(_) | Output::IdentityTaken(_) => self.restart(number),
-            Output::Event(_) | Output::Reply(..) | Output::Heartbeat(_) => {}
+            Output::Event(_) | Output::Reply(..) | Output::Heartbeat(_) | Output::Hurry(_) => {}
         }
     }
 

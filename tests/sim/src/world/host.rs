@@ -29,6 +29,7 @@ const MOST_HURRIES: u32 = 1000;
 #[derive(Debug, Default)]
 pub(super) struct Landing {
     pub(super) from: Option<NodeId>,
+    pub(super) is_throttled: bool,
     pub(super) open: usize,
     /// The payloads that become cache.
     pub(super) cache: Vec<ContentHash>,

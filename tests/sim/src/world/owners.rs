@@ -104,9 +104,12 @@ impl World {
         let host = &self.hosts[number];
         let Some(core) = host.core.as_ref().filter(|_| self.forger.is_some() && !host.is_hostile()) else { return };
         let votes = core.history().epoch().voters.iter().any(|voter| self.is_hostile(*voter));
-        let fetches = host.landings.values().filter(|landing| landing.from.is_some_and(|from| self.is_hostile(from))).count();
+        let from_guest = || host.landings.values().filter(|landing| landing.from.is_some_and(|from| self.is_hostile(from)));
+        let throttled = usize::from(from_guest().any(|landing| landing.is_throttled));
+        let fetches = from_guest().count();
         self.checker.require(!votes, || format!("n{number} lets a node of the hostile guest vote"));
-        self.checker.require(fetches <= MAX_RUNNING_PER_PEER, || format!("n{number} gives the hostile guest {fetches} transfers"));
+        self.checker
+            .require(fetches <= MAX_RUNNING_PER_PEER + throttled, || format!("n{number} gives the hostile guest {fetches} transfers"));
         for claim in claims {
             let holds = if self.is_hostile(claim.id) {
                 claim.owner() == HOSTILE && !claim.may_vote()

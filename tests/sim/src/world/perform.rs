@@ -58,6 +58,10 @@ impl World {
             Output::Persist(persist) => self.persist(number, persist, writing),
             Output::Inspect(call, hashes) => self.inspect(number, call, hashes),
             Output::Fetch(fetch) => self.fetch(number, fetch),
+            Output::Hurry(transfer) => {
+                let is_throttled = self.hosts[number].landings.get(&transfer).is_none_or(|landing| landing.is_throttled);
+                self.checker.require(is_throttled, || format!("n{number} hurries a transfer that is not throttled"));
+            }
             Output::IdentityTaken(conflict) => self.give_up(number, &conflict),
             // The nodes share no network segment, so heartbeats are off.
             Output::Heartbeat(_) => {}

@@ -1,7 +1,7 @@
 //! Carries payloads from a holder's disk to the disk of the host that fetches them.
 
 use gossip_cdn_protocol::io::{Fetch, FetchFault, TransferId};
-use gossip_cdn_protocol::transfer::{MAX_RUNNING, MAX_RUNNING_PER_PEER};
+use gossip_cdn_protocol::transfer::{MAX_RUNNING, MAX_RUNNING_PER_PEER, MAX_THROTTLED};
 use gossip_cdn_protocol::{ContentHash, Input};
 use rand::RngExt;
 
@@ -30,9 +30,12 @@ impl World {
         let silence = fetch.wants.iter().map(|missing| (missing.hash, Arrived::Unreachable)).collect();
         let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchFault::Unreachable))).collect();
         host.fetches.insert(fetch.transfer);
-        host.landings.insert(fetch.transfer, Landing { from: fetch.from.id, open: 0, cache: fetch.cache.clone(), results });
-        let from_there = host.landings.values().filter(|landing| landing.from == fetch.from.id).count();
-        let bounded = host.landings.len() <= MAX_RUNNING && from_there <= MAX_RUNNING_PER_PEER;
+        let is_throttled = fetch.rate.is_some();
+        host.landings.insert(fetch.transfer, Landing { from: fetch.from.id, is_throttled, open: 0, cache: fetch.cache.clone(), results });
+        let alike = || host.landings.values().filter(|landing| landing.is_throttled == is_throttled);
+        let from_there = alike().filter(|landing| landing.from == fetch.from.id).count();
+        let fits = if is_throttled { from_there == 1 && alike().count() <= MAX_THROTTLED } else { from_there <= MAX_RUNNING_PER_PEER };
+        let bounded = host.landings.len() <= MAX_RUNNING && fits;
         self.checker.require(bounded, || format!("n{number} runs more transfers at once than it says it does"));
         self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: life, transfer: fetch.transfer, results: silence });
         let Some(to) = to else { return };
@@ -78,7 +81,9 @@ impl World {
         {
             // If the network has no bandwidth set, ten bytes take a microsecond.
             let took = if self.plan.weather.bandwidth.is_some() { 0 } else { total / 10 };
-            self.at(at + took, Event::Arrive { to, transfer: fetch.transfer, results });
+            // A throttled transfer pauses for a random time, because others share its rate.
+            let paused = fetch.rate.map_or(0, |_| self.rng.random_range(0..FETCH_TIMEOUT / 5));
+            self.at(at + took + paused, Event::Arrive { to, transfer: fetch.transfer, results });
         }
     }
 
@@ -87,9 +92,8 @@ impl World {
             return;
         }
         let plant = self.settings.plant;
-        let from = self.hosts[to.0].landings.get(&transfer).and_then(|landing| landing.from);
-        let cache = self.hosts[to.0].landings.get(&transfer).map(|landing| landing.cache.clone()).unwrap_or_default();
-        let mut landing = Landing { from, ..Landing::default() };
+        let Landing { from, is_throttled, cache, .. } = self.hosts[to.0].landings.remove(&transfer).unwrap_or_default();
+        let mut landing = Landing { from, is_throttled, ..Landing::default() };
         for (hash, arrived) in results {
             let full = self.hosts[to.0].full;
             self.meter_payload(to.0, hash, arrived);
