@@ -7,7 +7,7 @@ use gossip_cdn::app::{self, RunError};
 use gossip_cdn::cli::{self, Invocation, Misuse, USAGE};
 use gossip_cdn::config::{BootstrapConfig, DemoConfig, NodeConfig};
 use gossip_cdn::http::{ACCESS_KEY, NO_SECRET};
-use gossip_cdn_shell::logging;
+use gossip_cdn_shell::logging::{self, LogFormat};
 
 /// jemalloc returns the memory of closed connections to the system within seconds; the C library's allocator keeps it.
 #[cfg(feature = "jemalloc")]
@@ -33,29 +33,20 @@ fn main() {
 }
 
 fn node(config: NodeConfig) -> i32 {
-    if let Err(error) = logging::init(config.log_format, &config.log) {
-        return complain(&error, USAGE);
-    }
     let announce = |node: &app::RunningNode| {
         print(format!("listening on http://{} node {}\n", node.address, node.id).as_bytes());
     };
-    ended(System::new().block_on(app::run_node(config, announce)))
+    serve(config.log_format, &config.log.clone(), app::run_node(config, announce))
 }
 
 fn bootstrap(config: BootstrapConfig) -> i32 {
-    if let Err(error) = logging::init(config.log_format, &config.log) {
-        return complain(&error, USAGE);
-    }
     let announce = |address| {
         print(format!("listening on http://{address} bootstrap\n").as_bytes());
     };
-    ended(System::new().block_on(app::run_bootstrap(config.node, announce)))
+    serve(config.log_format, &config.log, app::run_bootstrap(config.node, announce))
 }
 
 fn demo(config: DemoConfig) -> i32 {
-    if let Err(error) = logging::init(config.log_format, &config.log) {
-        return complain(&error, USAGE);
-    }
     let announce = |demo: &app::RunningDemo| {
         let mut text = format!("listening on http://{} bootstrap\n", demo.bootstrap.address);
         for node in &demo.nodes {
@@ -70,10 +61,15 @@ fn demo(config: DemoConfig) -> i32 {
         }
         print(text.as_bytes());
     };
-    ended(System::new().block_on(app::run_demo(config, announce)))
+    serve(config.log_format, &config.log.clone(), app::run_demo(config, announce))
 }
 
-fn ended(outcome: Result<(), RunError>) -> i32 {
+/// Runs a server with a log, and returns the exit code.
+fn serve(format: LogFormat, filter: &str, server: impl Future<Output = Result<(), RunError>>) -> i32 {
+    let outcome = match logging::init(format, filter) {
+        Ok(_log) => System::new().block_on(server),
+        Err(error) => return complain(&error, USAGE),
+    };
     match outcome {
         Ok(()) => 0,
         // The usage code tells a supervisor such as systemd not to restart a node that cannot start.

@@ -1,15 +1,21 @@
 //! The log: on stderr, for people or for programs.
+//!
+//! A thread of its own writes the lines, so that requests wait neither for a system call nor for each other. A process
+//! that is killed loses the lines that still wait.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, BufWriter, IsTerminal};
 
 use clap::ValueEnum;
 use serde::Deserialize;
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// The default filter of the log.
 pub const DEFAULT_FILTER: &str = "info,actix_server=warn";
+/// Most lines that wait to be written. Beyond that, whoever logs waits.
+const MAX_WAITING: usize = 1024;
 
 /// The format of the log's lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ValueEnum)]
@@ -28,18 +34,19 @@ pub enum LogFormat {
 pub struct BadFilter(#[from] ParseError);
 
 /// Starts the log of this process. Call it once. `filter` is a level, and levels of targets: `info`, or
-/// `info,gossip_cdn=debug`.
-pub fn init(format: LogFormat, filter: &str) -> Result<(), BadFilter> {
+/// `info,gossip_cdn=debug`. Drop the result before the process ends: that writes the last lines.
+pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, BadFilter> {
     // With this kind of filter, only a line's place in the code decides whether it is logged. So this is decided once.
     // The crate s3s logs every refusal as an error, and signatures at `debug`.
     let filter = filter.parse::<Targets>()?.with_target("s3s", tracing_subscriber::filter::LevelFilter::OFF);
-    let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+    let (writer, guard) = NonBlockingBuilder::default().lossy(false).buffered_lines_limit(MAX_WAITING).finish(BufWriter::new(io::stderr()));
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let log = tracing_subscriber::registry().with(filter);
     match format {
         LogFormat::Pretty => log.with(lines.with_ansi(io::stderr().is_terminal())).init(),
         LogFormat::Json => log.with(lines.json().flatten_event(true).with_current_span(true).with_span_list(false)).init(),
     }
-    Ok(())
+    Ok(guard)
 }
 
 #[cfg(test)]

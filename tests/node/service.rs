@@ -194,7 +194,8 @@ fn logged_at_the_start(flags: &[&str]) -> String {
         .unwrap();
     let mut line = String::new();
     std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.as_mut().unwrap()), &mut line).unwrap();
-    child.kill().unwrap();
+    // SIGKILL could lose the last lines of the log.
+    assert!(Command::new("kill").arg(child.id().to_string()).status().unwrap().success());
     String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap()
 }
 
