@@ -138,13 +138,16 @@ pub fn on_connect(connection: &Connection, data: &mut Extensions) {
 /// Mounts the routes.
 pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     config.app_data(context);
-    config.route("/gossip/payload", web::post().to(on_payload)).route("/gossip/payloads", web::post().to(on_payloads));
+    // With a scope, other requests pass all these routes by one comparison.
+    let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
+    scope = scope.route("/payload", web::post().to(on_payload)).route("/payloads", web::post().to(on_payloads));
     for &kind in Kind::ALL {
         let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| async move {
             on_call(kind, &request, body, &context).await
         };
-        config.route(&format!("/gossip/{}", kind.name()), web::post().to(answer));
+        scope = scope.route(&format!("/{}", kind.name()), web::post().to(answer));
     }
+    config.service(scope);
 }
 
 /// The peer routes and their methods, for answering 405.

@@ -215,11 +215,12 @@ fn mount(routes: &mut Routes<'_>) {
     // first.
     routes.add(messages::say);
     routes.add(page::page);
-    routes.add(assets::asset);
     routes.add(list::list);
     routes.add(upload::post);
     routes.add(download::download);
     routes.add(download::download_named);
+    routes.add(upload::put_unnamed);
+    routes.add(upload::put_named);
     routes.add(download::preflight);
     routes.add(upload::put);
     routes.add(delete::delete);
@@ -231,6 +232,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(download::index);
     routes.add(upload::replace_named);
     routes.add(delete::delete_named);
+    routes.add(assets::asset);
     routes.add(status::status);
     routes.add(scrub::scrub);
     routes.add(placement::placement);
@@ -262,9 +264,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(buckets::make_bucket);
     routes.add(buckets::change_bucket);
     routes.add(buckets::remove_bucket);
-    // Last, so that a file's name never hides another route.
-    routes.add(upload::put_unnamed);
-    routes.add(upload::put_named);
+    // Last, so that a key never hides another route.
     routes.add(objects::read_object);
     routes.add(objects::put_object);
     routes.add(objects::delete_object);
