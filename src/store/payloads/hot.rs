@@ -1,11 +1,11 @@
-//! A memory cache of payload files that are read often.
+//! A memory cache of payloads that are read often.
 //!
 //! Finding a file's row, opening it, finding its pages and closing it take a quarter of the time of a 64 KiB download.
 //!
 //! 1. A payload is named by the hash of its bytes, so the cache is never out of date. It holds only bytes that were
 //!    checked since the start.
 //! 2. The cache is for reading payloads. It does not tell what the disk has.
-//! 3. Files that are read once take no room from those that are read often: bytes are cached from the second read on.
+//! 3. Payloads that are read once take no room from those that are read often: bytes are cached from the second read on.
 //!    No reader waits for a disk to fill the cache.
 
 use std::fs::File;
@@ -23,7 +23,7 @@ use crate::payloads::PayloadReader;
 /// About how many bytes an entry takes besides the payload.
 const ENTRY_BYTES: u64 = 256;
 
-/// The cache of payload files.
+/// The cache of payloads.
 #[derive(Debug)]
 pub(crate) struct Hot {
     /// `None`: the payload was read once.
@@ -54,17 +54,23 @@ impl Hot {
     /// Notes that a payload is about to be read. From the second time on, caches its bytes and returns them, if the
     /// system has them in memory.
     pub(crate) fn keep(&self, hash: ContentHash, reader: PayloadReader) -> PayloadReader {
-        let PayloadReader::File { file, size } = &reader else { return reader };
-        let Some(length) = usize::try_from(*size).ok().filter(|length| *length <= TREELESS_MAX) else { return reader };
+        let Some(length) = usize::try_from(reader.size()).ok().filter(|length| *length <= TREELESS_MAX) else { return reader };
         if self.payloads.get(&hash).is_none() {
             self.payloads.insert(hash, None);
             return reader;
         }
-        let mut bytes = vec![0; length];
-        if read_at_hand(file, 0, &mut bytes) != Some(length) {
-            return reader;
-        }
-        let bytes = Bytes::from(bytes);
+        let bytes = match &reader {
+            // A copy, because these bytes may be a slice of a large buffer.
+            PayloadReader::Inline(bytes) => Bytes::copy_from_slice(bytes),
+            PayloadReader::File { file, .. } => {
+                let mut bytes = vec![0; length];
+                if read_at_hand(file, 0, &mut bytes) != Some(length) {
+                    return reader;
+                }
+                bytes.into()
+            }
+            PayloadReader::Unread(_) => return reader,
+        };
         self.payloads.insert(hash, Some(bytes.clone()));
         PayloadReader::Inline(bytes)
     }
@@ -114,6 +120,15 @@ mod tests {
         }
         let large = noise(TREELESS_MAX + 1, 1);
         assert!(!offered(&hot, &large) && !offered(&hot, &large));
+    }
+
+    #[test]
+    fn a_small_payload_is_kept_from_the_second_time_on() {
+        let (hot, bytes, hash) = (Hot::new(1 << 20), Bytes::from("small"), ContentHash::of(b"small"));
+        for expected in [None, Some(bytes.clone())] {
+            hot.keep(hash, PayloadReader::Inline(bytes.clone()));
+            assert_eq!(hot.get(hash), expected);
+        }
     }
 
     #[test]
