@@ -97,7 +97,7 @@ pub(super) fn content_disposition(media_type: &str, file_name: Option<&str>, dow
     let kind = if download || !is_inline(media_type) { "attachment" } else { "inline" };
     let fallback = HeaderValue::from_static(if kind == "inline" { "inline" } else { "attachment" });
     let Some(name) = file_name.and_then(clean_name) else { return fallback };
-    let mut text = format!("{kind}; filename=\"{}\"", ascii_name(&name));
+    let mut text = [kind, "; filename=\"", &ascii_name(&name), "\""].concat();
     // Browsers read percent signs and quotes differently in the plain form.
     if !name.is_ascii() || name.contains(['%', '"', '\\']) {
         text.push_str("; filename*=UTF-8''");

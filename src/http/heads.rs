@@ -1,5 +1,6 @@
 //! The headers of answers that carry a payload, or say that the client has it.
 
+use std::fmt::{Display, Write as _};
 use std::time::{Duration, SystemTime};
 
 use actix_web::HttpResponseBuilder;
@@ -45,10 +46,10 @@ pub(super) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
     // A bucket may become private, so caches have to ask about its objects.
     let cached = if pinned && payload.object.is_none() { lasting } else { const { HeaderValue::from_static("no-cache") } };
     answer
-        .insert_header((header::ETAG, value(conditional::entity_tag(&payload.hash))))
-        .insert_header((header::LAST_MODIFIED, value(httpdate::fmt_http_date(modified))))
+        .insert_header((header::ETAG, conditional::entity_tag(&payload.hash)))
+        .insert_header((header::LAST_MODIFIED, value(httpdate::HttpDate::from(modified))))
         .insert_header((header::CACHE_CONTROL, cached))
-        .insert_header((VERSION, value(version.to_string())))
+        .insert_header((VERSION, value(version)))
         .insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, const { HeaderValue::from_static("*") }))
         .insert_header((header::ACCESS_CONTROL_EXPOSE_HEADERS, const { HeaderValue::from_static(EXPOSED) }));
     if !save && readable(&payload.media_type).is_some() {
@@ -63,7 +64,7 @@ pub(super) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, c
     validate(answer, subject);
     kept(answer, payload, |_| true);
     if payload.object.is_some() {
-        answer.insert_header((BLOB, value(blob.to_string())));
+        answer.insert_header((BLOB, value(blob)));
     }
     if let Some(policy) = stage.policy(&payload.media_type) {
         answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
@@ -80,7 +81,7 @@ pub(super) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, c
         .insert_header((header::CACHE_STATUS, cache_status));
     if conflict && stage != Stage::Site {
         // The link leads to the versions.
-        answer.insert_header((header::LINK, value(format!("</blobs/{blob}/versions>; rel=\"version-history\""))));
+        answer.insert_header((header::LINK, value(format_args!("</blobs/{blob}/versions>; rel=\"version-history\""))));
     }
 }
 
@@ -99,8 +100,9 @@ pub(super) fn media_type(payload: &Payload) -> HeaderValue {
 }
 
 /// A header value from text that is always valid.
-fn value(text: String) -> HeaderValue {
-    HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""))
+fn value(shown: impl Display) -> HeaderValue {
+    let mut text = String::with_capacity(64);
+    write!(text, "{shown}").ok().and_then(|()| HeaderValue::try_from(text).ok()).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// `Server-Timing`: how long it took to look up the record, and then the payload.
@@ -108,7 +110,7 @@ pub(super) fn timing(record: Duration, all: Duration) -> (HeaderName, HeaderValu
     let (record, payload) = (record.as_micros(), all.saturating_sub(record).as_micros());
     let millis = |micros: u128| (micros / 1000, micros % 1000);
     let ((record, of_record), (payload, of_payload)) = (millis(record), millis(payload));
-    (SERVER_TIMING, value(format!("record;dur={record}.{of_record:03}, payload;dur={payload}.{of_payload:03}")))
+    (SERVER_TIMING, value(format_args!("record;dur={record}.{of_record:03}, payload;dur={payload}.{of_payload:03}")))
 }
 
 #[cfg(test)]
