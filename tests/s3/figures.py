@@ -14,6 +14,7 @@ import os
 import re
 import socket
 import subprocess
+import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -23,6 +24,7 @@ from urllib.parse import quote, urlencode
 from nodes import FOLDER, KEY, MIB, SECRET, Node, client, eventually, send
 
 BUCKET, CONNECTIONS, SECONDS = "figures", 32, 4
+FILES, FILE_SIZE = 10_000, 10 * 1024
 SCRIPTS = Path(__file__).parents[2] / "benches/src"
 NOW = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
 SCOPE = f"{NOW[:8]}/us-east-1/s3/aws4_request"
@@ -52,11 +54,11 @@ def free_address():
 
 
 def sink():
-    """A server that says yes at once, and neither checks nor stores. It shows what a client needs for itself."""
+    """Shows what a client needs for itself: nginx drops the uploads, and serves the files and the list of `sync`."""
     address = free_address()
-    answers = "if ($request_method = GET) { return 200 '<ListBucketResult/>'; } return 200;"
+    answers = "root .; if ($request_method = PUT) { return 200; } rewrite /([0-9]+)$ /files/$1 break; rewrite ^ /list break;"
     server = "listen %s:%d; access_log off; " % address + answers
-    (FOLDER / "nginx.conf").write_text("daemon off; pid nginx.pid; events {} http { server { %s } }" % server)
+    (FOLDER / "nginx.conf").write_text("daemon off; master_process off; pid nginx.pid; events {} http { server { %s } }" % server)
     atexit.register(subprocess.Popen(["nginx", "-e", "stderr", "-p", FOLDER, "-c", "nginx.conf"]).terminate)
     eventually(lambda: socket.socket().connect_ex(address) == 0)
     return "%s:%d" % address
@@ -109,16 +111,29 @@ def get(server, turn):
     return wrk(server, "get.lua", FOLDER / "paths")
 
 
-def sync(server, turn):
-    """s5cmd sync of 10,000 files of 1 KiB, seconds (goal: at most 0.7)"""
-    (FOLDER / "files").mkdir(exist_ok=True)
-    for number in range(10_000):
-        (FOLDER / f"files/{number}").write_bytes(os.urandom(1024))
+def s5cmd_sync(server, source, target):
     os.sync()
     command = ["s5cmd", "--log", "error", "--numworkers", str(CONNECTIONS), "--endpoint-url", f"http://{server}"]
     begun = time.monotonic()
-    subprocess.check_call([*command, "sync", f"{FOLDER}/files/", f"s3://{BUCKET}/sync/{turn}/"])
+    subprocess.check_call([*command, "sync", source, target])
     return time.monotonic() - begun
+
+
+def sync(server, turn):
+    """s5cmd sync of 10,000 files of 10 KiB, up and down, seconds (goal: at most 0.7)"""
+    (FOLDER / "files").mkdir(exist_ok=True)
+    (FOLDER / "list").write_text("<ListBucketResult/>")
+    for number in range(FILES):
+        (FOLDER / f"files/{number}").write_bytes(os.urandom(FILE_SIZE))
+    up = s5cmd_sync(server, f"{FOLDER}/files/", f"s3://{BUCKET}/sync/{turn}/")
+    facts = f"<Size>{FILE_SIZE}</Size><LastModified>2020-01-01T00:00:00Z</LastModified>"
+    keys = "".join(f"<Contents><Key>sync/{turn}/{number}</Key>{facts}</Contents>" for number in range(FILES))
+    (FOLDER / "list").write_text(f"<ListBucketResult>{keys}</ListBucketResult>")
+    back = Path(tempfile.mkdtemp(dir=FOLDER))
+    down = s5cmd_sync(server, f"s3://{BUCKET}/sync/{turn}/*", f"{back}/")
+    assert all((back / file.name).read_bytes() == file.read_bytes() for file in (FOLDER / "files").iterdir())
+    print(f"{server}: up {up:.1f} s, down {down:.1f} s", flush=True)
+    return up + down
 
 
 def listing(server, turn):
