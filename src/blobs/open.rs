@@ -144,7 +144,8 @@ impl Wanted {
 
     async fn search(&self, from: u64) -> Result<Source, BlobFault> {
         let Missing { hash, size, .. } = self.missing;
-        let want = self.blobs.driver.want(self.missing.clone());
+        // The core must hear of this reader even if bytes are arriving already: their transfer may be throttled.
+        let want = self.blobs.driver.want(self.missing.clone()).await;
         if size <= INLINE_MAX as u64 {
             want.await?;
             return self.here_now();

@@ -115,7 +115,8 @@ impl Blobs {
     async fn fetch(&self, blob: BlobId, version: VersionId, hash: ContentHash) -> Result<(), BlobFault> {
         let record = self.store.blob(blob)?.unwrap_or_default();
         if let Some(payload) = record.version(version).and_then(|version| version.content.payload()) {
-            self.driver.want(Missing { hash, size: payload.size, key: self.store.key(blob) }).await?;
+            let arrival = self.driver.want(Missing { hash, size: payload.size, key: self.store.key(blob) }).await;
+            arrival.await?;
         }
         // The bytes may be here while the record still waits for the disk, which takes about an fsync.
         tokio::time::sleep(RESTORE_PAUSE).await;

@@ -131,11 +131,13 @@ impl Handle {
     }
 
     /// Fetches a payload ahead of others. Resolves when it is durable here, or when no holder answered.
-    pub async fn want(&self, missing: Missing) -> Result<(), NoHolder> {
-        match self.command(Command::Want(missing)).await {
-            Ok(Reply::Want(result)) => result,
-            Ok(_) | Err(Stopped) => Err(NoHolder),
-        }
+    ///
+    /// The outer future ends when the request is queued. The core gets it even if the inner one is dropped.
+    pub async fn want(&self, missing: Missing) -> impl Future<Output = Result<(), NoHolder>> + use<> {
+        let (sender, reply) = oneshot::channel();
+        // If the node has stopped, the reply fails.
+        drop(self.messages.send(Message::Command(Command::Want(missing), None, sender)).await);
+        async { if let Ok(Reply::Want(result)) = reply.await { result } else { Err(NoHolder) } }
     }
 
     /// The nodes that hold the winner's payload durably; `None` if the blob has no payload.
