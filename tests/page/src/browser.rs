@@ -28,6 +28,8 @@ pub struct Browser {
     client: Client,
     driver: Child,
     downloads: TempDir,
+    /// Takes the temporary files, which Chromium would leave behind.
+    _scratch: TempDir,
 }
 
 impl Browser {
@@ -45,7 +47,8 @@ impl Browser {
 
     /// A browser with these settings.
     pub fn through(glass: Glass) -> Self {
-        let (driver, port) = driver();
+        let scratch = TempDir::new().unwrap();
+        let (driver, port) = driver(&scratch);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         // 0 is dark, 1 is light.
         let scheme = format!("--blink-settings=preferredColorScheme={}", u8::from(!glass.dark));
@@ -63,7 +66,7 @@ impl Browser {
         let mut builder = ClientBuilder::new(hyper_util::client::legacy::connect::HttpConnector::new());
         let address = format!("http://127.0.0.1:{port}");
         let client = runtime.block_on(builder.capabilities(wanted).connect(&address)).expect("a browser starts");
-        Self { runtime, client, driver, downloads }
+        Self { runtime, client, driver, downloads, _scratch: scratch }
     }
 
     fn wait<T, E: std::fmt::Debug>(&self, work: impl Future<Output = Result<T, E>>) -> T {
@@ -172,9 +175,10 @@ impl Drop for Browser {
 
 /// Starts a driver, and returns it with the port it listens on. The driver picks a port that is free for one family of
 /// addresses. If it is taken for the other one, the driver ends, and the next one picks another.
-fn driver() -> (Child, u16) {
+fn driver(scratch: &TempDir) -> (Child, u16) {
     let start = || {
         let mut command = Command::new("chromedriver");
+        command.env("TMPDIR", scratch.path());
         let started = command.arg("--port=0").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
         let mut driver = started.expect("chromedriver starts: it is in the package chromium-driver, and tests/run installs it");
         let port = port(&mut driver);
