@@ -21,6 +21,7 @@
 //! 7. A large payload that only a repair wants is **throttled**: it comes at the repair rate. Such a transfer lasts
 //!    long, so it does not count for its peer. At most [`MAX_THROTTLED`] run at once, each from another peer, and one
 //!    payload does not get them all. If a reader or an upload wants the payload too, its transfers are hurried.
+//! 8. A repair keeps the turn that it was planned for. Repairs leave room for other wants, so that none has to make way.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;
@@ -37,6 +38,9 @@ use crate::time::Instant;
 
 /// Most wants held in memory.
 pub const MAX_WANTS: usize = 4096;
+/// No repair is planned while so many payloads are wanted. A repair that made way for an upload would lose its turn,
+/// and would delay all others by a second one.
+const MAX_WANTS_FOR_REPAIR: usize = MAX_WANTS / 4 * 3;
 /// If fewer wants than this are at hand, the store is asked for more. So many can be on their way at once.
 pub const REFILL_BELOW: usize = MAX_RUNNING * MAX_BATCH;
 /// Most transfers at once.
@@ -236,7 +240,7 @@ impl Transfers {
     /// or if there is no room.
     pub(crate) fn want_as_repair(&mut self, missing: Missing, candidates: &[NodeId], rate: NonZeroU64, at: Instant) -> bool {
         let hash = missing.hash;
-        let taken = !self.wants(hash) && self.want(missing, candidates, None, at);
+        let taken = self.count() < MAX_WANTS_FOR_REPAIR && !self.wants(hash) && self.want(missing, candidates, None, at);
         if let Some(want) = self.wants.get_mut(&hash).filter(|_| taken) {
             want.rate = Some(rate);
         }
@@ -448,8 +452,9 @@ impl Transfers {
     /// Otherwise, when a partition ends, both sides would wait for pauses that began before it ended.
     pub fn on_returned(&mut self, id: NodeId, now: Instant) {
         let pausing = self.ready.iter().rev().take_while(|(at, ..)| *at > now).map(|(.., hash)| *hash);
-        let held = |hash: &ContentHash| self.wants.get(hash).is_some_and(|want| want.running.is_empty() && want.candidates.contains(&id));
-        for hash in pausing.filter(held).collect::<Vec<_>>() {
+        // A repair waits for its turn, not for a holder.
+        let has_waited = |want: &Want| want.rate.is_none() && want.running.is_empty() && want.candidates.contains(&id);
+        for hash in pausing.filter(|hash| self.wants.get(hash).is_some_and(has_waited)).collect::<Vec<_>>() {
             if let Some(want) = self.wants.get_mut(&hash) {
                 want.pause = FIRST_PAUSE;
             }

@@ -284,3 +284,16 @@ fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
     assert_eq!(transfers.take_hurried(), running);
     transfers.check();
 }
+
+#[test]
+fn repairs_keep_their_turns_when_uploads_come_and_members_return() {
+    let mut transfers = Transfers::default();
+    let numbered = |n: usize| Missing { hash: ContentHash::of(&n.to_be_bytes()), ..missing(0, SMALL) };
+    let plan = |n: &usize| transfers.want_as_repair(numbered(*n), &[node(1)], NonZeroU64::MIN, Instant(*n as u64));
+    let planned: Vec<_> = (1..=MAX_WANTS).filter(plan).collect();
+    assert!(planned.len() > MAX_WANTS / 2);
+    transfers.on_returned(node(1), Instant(0));
+    assert_eq!(transfers.deadline(), Some(Instant(1)));
+    assert!((0..=u8::MAX).all(|n| transfers.want(missing(n, SMALL), &[node(1)], None, Instant(0))));
+    assert!(planned.iter().all(|n| transfers.wants(numbered(*n).hash)));
+}
