@@ -136,7 +136,7 @@ impl Wanted {
 
     /// Fetches the payload. Returns when it is here, or when bytes beyond `from` are arriving.
     pub(super) async fn fetch(&self, from: u64) -> Result<Source, BlobFault> {
-        if matches!(self.blobs.store.room_for(self.missing.size), Ok(false)) {
+        if matches!(self.blobs.store.room_to_fetch(std::slice::from_ref(&self.missing)), Ok(false)) {
             return Err(BlobFault::NoRoom);
         }
         tokio::time::timeout(FIRST_BYTE, self.search(from)).await.unwrap_or(Err(BlobFault::NoHolder))

@@ -127,8 +127,7 @@ impl Courier {
     /// Whether there is room for the payloads. If the disk's room is unknown, says yes; a write then shows whether it
     /// is full.
     fn has_room(&self, fetch: &Fetch) -> bool {
-        let bytes = fetch.wants.iter().map(|missing| missing.size).fold(0, u64::saturating_add);
-        self.store.room_for(bytes).unwrap_or(true)
+        self.store.room_to_fetch(&fetch.wants).unwrap_or(true)
     }
 
     /// Runs until its [`Transfers`] is gone. Must run on a thread with a local task set.

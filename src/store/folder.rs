@@ -22,7 +22,7 @@ pub(super) mod faults;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -449,6 +449,11 @@ impl Partial {
     /// Describes the file of an unfinished payload, so that it can be closed and opened again.
     pub(super) fn of(size: u64, data: &TempFile) -> Self {
         Self { size, path: data.path.clone() }
+    }
+
+    /// The bytes that its file takes on the disk. The file has holes where parts are missing.
+    pub(super) fn allocated(&self) -> u64 {
+        fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks().saturating_mul(512))
     }
 
     /// Removes the payload's file and its tree.

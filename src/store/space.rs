@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::placement::keeping::Space;
+use gossip_cdn_protocol::store::Missing;
 use quick_cache::sync::Cache;
 
 use crate::writer::queue::Request;
@@ -117,9 +118,19 @@ impl Store {
 
     /// Whether that many bytes can be kept within the space and without touching the reserve, if cache makes way.
     pub fn room_for(&self, bytes: u64) -> io::Result<bool> {
+        self.room_for_rest(bytes, 0)
+    }
+
+    /// The same for payloads that are to be fetched. The bytes that earlier transfers left need no room on the disk again.
+    pub fn room_to_fetch(&self, wants: &[Missing]) -> io::Result<bool> {
+        let bytes = wants.iter().map(|missing| missing.size).fold(0, u64::saturating_add);
+        self.room_for_rest(bytes, wants.iter().map(|missing| self.shared.arrivals.allocated(missing.hash)).sum())
+    }
+
+    fn room_for_rest(&self, bytes: u64, allocated: u64) -> io::Result<bool> {
         let (kept, cached) = self.shared.kept_and_cached();
         let fits = self.shared.options.space.is_none_or(|space| kept.saturating_add(bytes) <= space);
-        Ok(fits && self.shared.room_for(bytes.saturating_sub(cached))?)
+        Ok(fits && self.shared.room_for(bytes.saturating_sub(cached + allocated))?)
     }
 
     /// Whether a payload of that size is worth its place in the cache: it takes at most half of it.

@@ -8,7 +8,7 @@ use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise};
 const MIB: usize = 1 << 20;
 
 /// A node on a disk of that size.
-fn on_small_disk(folder: &tempfile::TempDir, size: &str, flags: &[&str]) -> Node {
+pub(crate) fn on_small_disk(folder: &tempfile::TempDir, size: &str, flags: &[&str]) -> Node {
     let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     Node::start_as(&folder.path().join("data"), Start { flags, disk: Some(size.to_owned()), ..Start::default() })
 }

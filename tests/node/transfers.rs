@@ -11,6 +11,8 @@ use gossip_cdn_cluster::{Node, alive, eventually, noise};
 use gossip_cdn_protocol::parts::PART;
 use gossip_cdn_protocol::transfer::MAX_BATCH;
 
+use crate::disk_faults::on_small_disk;
+
 /// There are enough parts for every holder to send some before and after one dies.
 const SIZE: u64 = 12 * PART + 12_345;
 /// Bytes a second that a narrow road lets pass.
@@ -148,6 +150,23 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
     assert_eq!(resumed + counted(&node, "bytes_kept"), SIZE);
     assert!(received <= most(SIZE - resumed), "{received} bytes for {}", SIZE - resumed);
     assert_eq!(std::fs::read_dir(node.data.join("partial")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_transfer_resumes_though_its_first_half_has_taken_the_room_for_a_whole() {
+    let (road, folder, bytes) = (Road::new(), tempfile::tempdir().unwrap(), bytes());
+    let (mut first, second) = (road.node(), Node::alone());
+    let path = first.upload("large.bin", &bytes);
+    second.upload("large.bin", &bytes);
+    road.narrow(2 * NARROW);
+    let node = on_small_disk(&folder, "88m", &["--no-bootstrap", "--reserve", "16MiB"]);
+    node.introduce(&first);
+    eventually("more than half of it is here", || counted(&node, "bytes_kept") > SIZE / 2 + PART);
+    first.server.kill();
+    assert!(!holds(&node), "in the middle of it");
+    node.introduce(&second);
+    eventually("it is here", || holds(&node));
+    assert!(node.get(&path).body == bytes);
 }
 
 #[test]

@@ -128,6 +128,15 @@ impl Arrivals {
         known.arriving.contains_key(&hash) || known.left.contains_key(&hash)
     }
 
+    /// How many bytes of that payload earlier transfers have put on the disk.
+    pub(crate) fn allocated(&self, hash: ContentHash) -> u64 {
+        let known = lock(&self.known);
+        let open = known.arriving.get(&hash).map(|arrival| Partial::of(arrival.size, &arrival.data));
+        let partial = open.or_else(|| known.left.get(&hash).cloned());
+        drop(known);
+        partial.map_or(0, |partial| partial.allocated())
+    }
+
     /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an earlier life left.
     pub(crate) fn join(&self, shared: &Shared, hash: ContentHash, size: u64) -> Result<Arc<Arrival>, StoreFault> {
         let no_room = |error: std::io::Error| StoreFault(format!("no room for payload {hash}: {error}"));
