@@ -516,7 +516,9 @@ impl Moment {
         {
             object.recall();
         }
-        Ok(reader.inspect(|_| shared.space.on_read(hash)).map(|reader| shared.hot.keep(hash, reader)))
+        let Some(reader) = reader else { return Ok(None) };
+        shared.space.on_read(hash);
+        Ok(shared.hot.keep(hash, reader).map_err(|evidence| shared.note_damage(hash, evidence)).ok())
     }
 }
 

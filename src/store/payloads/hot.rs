@@ -2,20 +2,22 @@
 //!
 //! Finding a file's row, opening it, finding its pages and closing it take a quarter of the time of a 64 KiB download.
 //!
-//! 1. A payload is named by the hash of its bytes, so the cache is never out of date. It holds only bytes that were
-//!    checked since the start.
+//! 1. A payload is named by the hash of its bytes, so the cache is never out of date. Bytes are checked when they
+//!    enter it, because no scrub or repair reaches them there.
 //! 2. The cache is for reading payloads. It does not tell what the disk has.
 //! 3. Payloads that are read once take no room from those that are read often: bytes are cached from the second read on.
 //!    No reader waits for a disk to fill the cache.
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
+use super::damage::Evidence;
 use super::tree::TREELESS_MAX;
 use crate::INLINE_MAX;
 use crate::payloads::PayloadReader;
@@ -52,27 +54,30 @@ impl Hot {
     }
 
     /// Notes that a payload is about to be read. From the second time on, caches its bytes and returns them, if the
-    /// system has them in memory.
-    pub(crate) fn keep(&self, hash: ContentHash, reader: PayloadReader) -> PayloadReader {
-        let Some(length) = usize::try_from(reader.size()).ok().filter(|length| *length <= TREELESS_MAX) else { return reader };
+    /// system has them in memory. Fails if these bytes are not those of the payload.
+    pub(crate) fn keep(&self, hash: ContentHash, reader: PayloadReader) -> Result<PayloadReader, Evidence> {
+        let Some(length) = usize::try_from(reader.size()).ok().filter(|length| *length <= TREELESS_MAX) else { return Ok(reader) };
         if self.payloads.get(&hash).is_none() {
             self.payloads.insert(hash, None);
-            return reader;
+            return Ok(reader);
         }
-        let bytes = match &reader {
+        let (bytes, evidence) = match &reader {
             // A copy, because these bytes may be a slice of a large buffer.
-            PayloadReader::Inline(bytes) => Bytes::copy_from_slice(bytes),
+            PayloadReader::Inline(bytes) => (Bytes::copy_from_slice(bytes), Evidence::Inline),
             PayloadReader::File { file, .. } => {
                 let mut bytes = vec![0; length];
                 if read_at_hand(file, 0, &mut bytes) != Some(length) {
-                    return reader;
+                    return Ok(reader);
                 }
-                bytes.into()
+                (bytes.into(), Evidence::File(Arc::clone(file)))
             }
-            PayloadReader::Unread(_) => return reader,
+            PayloadReader::Unread(_) => return Ok(reader),
         };
+        if ContentHash::of(&bytes) != hash {
+            return Err(evidence);
+        }
         self.payloads.insert(hash, Some(bytes.clone()));
-        PayloadReader::Inline(bytes)
+        Ok(PayloadReader::Inline(bytes))
     }
 }
 
@@ -100,7 +105,7 @@ mod tests {
         let path = folder.path().join("payload");
         std::fs::write(&path, bytes).unwrap();
         let reader = PayloadReader::File { file: File::open(&path).unwrap().into(), size: bytes.len() as u64 };
-        match hot.keep(ContentHash::of(bytes), reader) {
+        match hot.keep(ContentHash::of(bytes), reader).unwrap() {
             PayloadReader::Inline(kept) => {
                 assert!(kept == bytes);
                 true
@@ -126,9 +131,17 @@ mod tests {
     fn a_small_payload_is_kept_from_the_second_time_on() {
         let (hot, bytes, hash) = (Hot::new(1 << 20), Bytes::from("small"), ContentHash::of(b"small"));
         for expected in [None, Some(bytes.clone())] {
-            hot.keep(hash, PayloadReader::Inline(bytes.clone()));
+            hot.keep(hash, PayloadReader::Inline(bytes.clone())).unwrap();
             assert_eq!(hot.get(hash), expected);
         }
+    }
+
+    #[test]
+    fn bytes_that_have_rotted_since_their_check_are_reported_and_not_kept() {
+        let (hot, hash) = (Hot::new(1 << 20), ContentHash::of(b"small"));
+        hot.keep(hash, PayloadReader::Inline("small".into())).unwrap();
+        assert!(matches!(hot.keep(hash, PayloadReader::Inline("smell".into())), Err(Evidence::Inline)));
+        assert_eq!(hot.get(hash), None);
     }
 
     #[test]
