@@ -1,5 +1,7 @@
 //! Copies go to their keepers, and come back when one is lost. The world checks every copy that a node lets go of.
 
+use std::time::Duration;
+
 use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault};
 use gossip_cdn_protocol::{BlobId, Command, Reply};
@@ -115,6 +117,17 @@ fn a_full_node_keeps_what_it_has_and_the_next_one_takes_what_is_new() {
     world.run_for(seconds(30));
     assert_eq!((copies(&world), kept_at(&world, 3)), ((2, 2), had));
     assert!((BLOBS..2 * BLOBS).all(|n| world.keeping(blob(n)).len() == 2));
+}
+
+#[test]
+fn uploads_do_not_wait_for_the_repair_rate_when_a_node_is_full() {
+    let mut world = network(4, 3);
+    world.run_short(3, true);
+    world.run_for(seconds(20));
+    // The first review of a payload comes after 400 ms.
+    (0..BLOBS).for_each(|n| _ = world.write(0, Wish::put(Some(blob(n)), n, 1000)));
+    world.run_for(Duration::from_millis(350));
+    assert_eq!(copies(&world), (3, 3));
 }
 
 #[test]
