@@ -1,14 +1,14 @@
 //! Receiving payloads, and the writes that publish them.
 //!
-//! Every upload takes these steps. `check_size` and `admit` check its size, the room on the disk and the number of
-//! uploads. `receive` puts the bytes into the store. The API compares them with the digest that the client sent.
+//! Every upload takes these steps. `check_size` and `admit` check its size, the room on the disk and in the network, and
+//! the number of uploads. `receive` puts the bytes into the store. The API compares them with the client's digest.
 //! `publish` writes the record and waits until it is durable here, and on as many nodes as the client asked for.
 //!
 //! 1. A payload is published only when all of it is here, durable or queued for the disk. An upload that ends earlier
 //!    leaves nothing behind.
 //! 2. After that it is published whatever happens to the client: if the connection resets, the answer is lost, not the
 //!    write.
-//! 3. An upload that is too large, or for which only the disk's reserve is left, is refused as soon as this is known.
+//! 3. An upload that is too large, or for which the disk or the network has no room, is refused as soon as this is known.
 
 use std::sync::Arc;
 
@@ -23,8 +23,11 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{BlobFault, Blobs, Condition, Copies};
 
-/// How many bytes to receive between two checks of the disk's room.
+/// How many bytes to receive between two checks of the room.
 const ROOM_STEP: u64 = 64 << 20;
+/// The core is asked for a place before more bytes than this are received. A guess: a smaller upload costs little if
+/// its write is refused.
+const UNASKED_MAX: u64 = 1 << 20;
 
 /// A payload that is here but not published.
 #[derive(Debug)]
@@ -54,9 +57,18 @@ impl Blobs {
 
     /// Admits an upload of `bytes` bytes, as far as its length is known. The caller holds the permit until they are
     /// here.
-    pub fn admit(&self, bytes: u64) -> Result<OwnedSemaphorePermit, BlobFault> {
+    pub async fn admit(&self, bytes: u64) -> Result<OwnedSemaphorePermit, BlobFault> {
         self.check_room(bytes)?;
+        if bytes > UNASKED_MAX {
+            self.check_place(bytes).await?;
+        }
         Arc::clone(&self.uploads).try_acquire_owned().map_err(|_| BlobFault::TooManyUploads)
+    }
+
+    /// Refuses an upload of that size if its write would be refused: this node is being drained, or too few have room.
+    pub async fn check_place(&self, size: u64) -> Result<(), BlobFault> {
+        let lack = self.driver.look(move |node, _| node.lack_of_place(size)).await.map_err(|_| BlobFault::Stopped)?;
+        lack.map_or(Ok(()), |why| Err(WriteFault::NoPlace(why).into()))
     }
 
     fn check_room(&self, bytes: u64) -> Result<(), BlobFault> {
@@ -76,6 +88,7 @@ impl Blobs {
             if unlooked >= ROOM_STEP {
                 unlooked = 0;
                 self.check_room(0)?;
+                self.check_place(size).await?;
             }
             upload.write(chunk).await.map_err(BlobFault::of_disk)?;
         }

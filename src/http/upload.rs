@@ -246,7 +246,7 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
     let length = content_length(headers).unwrap_or_default();
     context.blobs.check_size(length)?;
     let mut allowance = Allowance::of(request, context, length).await?;
-    let permit = context.blobs.admit(length)?;
+    let permit = context.blobs.admit(length).await?;
     let patience = context.settings.patience;
     let bytes = (&mut body).map_err(|error| body::cut(error, patience)).inspect_ok(|bytes| detector.read(bytes));
     let stored = context.blobs.receive(bytes.map(|chunk| allowance.take(chunk?))).await?;
@@ -281,7 +281,7 @@ async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, bod
     let patience = context.settings.patience;
     // The length of a form is more than that of its files.
     let mut allowance = Allowance::of(request, context, 0).await?;
-    let permit = context.blobs.admit(content_length(headers).unwrap_or_default())?;
+    let permit = context.blobs.admit(content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body } else { body.digested() };
     let arrived = files(context, Multipart::new(headers, body.clone()), &mut allowance).await?;

@@ -134,7 +134,7 @@ impl<'a> Intake<'a> {
         blobs.check_size(least)?;
         let allowance = Allowance::of(&call.request, &call.context, least).await?;
         let summer = Summer::new(Algorithm::of(call)?.or(algorithm));
-        Ok(Self { call, allowance, announced, size: 0, md5: Md5::new(), summer, _permit: blobs.admit(least)? })
+        Ok(Self { call, allowance, announced, size: 0, md5: Md5::new(), summer, _permit: blobs.admit(least).await? })
     }
 
     /// Counts a chunk and passes it on.

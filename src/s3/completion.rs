@@ -96,7 +96,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, turn: 
         plan.object.facts = [(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)].into();
     }
     context.blobs.check_size(size)?;
-    let (permit, expected) = (context.blobs.admit(size)?, Preconditions::of(call));
+    let (permit, expected) = (context.blobs.admit(size).await?, Preconditions::of(call));
     let (condition, needs_object) = (expected.condition(call, bucket, key)?, expected.tag.is_some());
     let work = call.completions.tasks.spawn(async move {
         let _held = (turn, permit);

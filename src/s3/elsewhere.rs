@@ -39,7 +39,7 @@ pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), Failure> {
     if node == call.context.store.identity().id || gossip::caller_of(&call.request).is_some() {
         return Ok(());
     }
-    let _permit = call.context.blobs.admit(0)?;
+    let _permit = call.context.blobs.admit(0).await?;
     if let Some(target) = own_nodes(call, Some(node)).await?.pop() {
         let body = match call.header("content-length").and_then(|length| length.parse().ok()) {
             Some(length) => BoxBody::new(SizedStream::new(length, call.body.clone())),

@@ -1,4 +1,6 @@
 //! Multipart uploads, until they are completed. The store keeps their parts.
+//!
+//! An upload that gets no part for a week is removed ([`sweep`]).
 
 use std::fmt;
 use std::time::Duration;
@@ -74,6 +76,7 @@ pub(super) async fn create_multipart_upload(
 ) -> Answer<dto::CreateMultipartUploadOutput> {
     let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = request.input;
     let (store, (mut object, media_type)) = (&call.context.store, described(call, &bucket, &key)?);
+    call.context.blobs.check_place(0).await?;
     if store.multiparts().await.map_err(Failure::of_upload)?.len() >= MAX_UPLOADS {
         return Err(failure!(SlowDown, "This node has {MAX_UPLOADS} unfinished uploads. Complete or abort some."));
     }

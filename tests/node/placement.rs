@@ -1,5 +1,7 @@
 //! Only some nodes keep each blob, and all of them serve it.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::process::Command;
 
 use gossip_cdn_cluster::{Network, Node, eventually, node_binary, noise};
@@ -17,6 +19,13 @@ fn upload(node: &Node) -> Vec<(String, Vec<u8>)> {
 fn await_copies(network: &Network, copies: u64) {
     let are_right = || run(&network.nodes[0], &["ls"]).matches(&format!(" {copies} cop")).count() == 12;
     eventually("every blob has its copies", || network.total("kept") == 12 * copies && network.total("short") == 0 && are_right());
+}
+
+/// The status line that an upload of that size gets without any byte of its body.
+fn answer_to_head(node: &Node, size: u64) -> String {
+    let mut stream = TcpStream::connect(node.server.authority()).unwrap();
+    write!(stream, "PUT /large HTTP/1.1\r\nHost: localhost\r\nContent-Length: {size}\r\n\r\n").unwrap();
+    BufReader::new(stream).lines().next().unwrap().unwrap()
 }
 
 #[test]
@@ -37,6 +46,7 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
     network.nodes[0].server.kill();
     network.nodes[0].restart();
     assert!(network.nodes[0].put("/b", b"b").problem(507).contains("drained"));
+    assert!(answer_to_head(&network.nodes[0], 2 * MIB).starts_with("HTTP/1.1 507"));
     run(&network.nodes[0], &["settings", "copies=1"]);
     assert!(run(&network.nodes[0], &["drain"]).contains("may be switched off"));
     network.nodes[0].server.kill();

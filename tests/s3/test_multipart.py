@@ -83,6 +83,14 @@ class Multipart(WithBucket):
         self.complete(parts)
         self.assertTrue(self.read() == LARGE * 12)
 
+    def test_a_node_that_is_drained_refuses_an_upload_before_its_parts(self):
+        self.alone()
+        self.begin()
+        self.a.ask("POST", "/-/placement?copies=1")
+        self.a.ask("POST", "/-/placement?drain=true")
+        self.refused("InsufficientStorage", self.begin)
+        self.refused("InsufficientStorage", self.part, node=self.a, number=1, body=LARGE[: 2 * MIB])
+
     def test_an_upload_without_a_part_for_a_week_is_removed(self):
         self.alone()
         self.begin()

@@ -26,8 +26,10 @@ impl<S: Store> Node<S> {
     pub(super) fn on_command(&mut self, now: Now, call: ClientCall, command: Command, out: &mut Outbox) -> Result<(), StoreFault> {
         match command {
             Command::Write(mut write) => {
-                if let Some(fault) = self.lack_of_place(&write).map(WriteFault::NoPlace) {
-                    out.push(Output::Reply(call, Reply::Write(Err(fault))));
+                if let Change::Put(payload) = &write.change
+                    && let Some(why) = self.lack_of_place(payload.size)
+                {
+                    out.push(Output::Reply(call, Reply::Write(Err(WriteFault::NoPlace(why)))));
                     return Ok(());
                 }
                 write.copies = write.copies.min(self.placing.copies.unwrap_or(usize::MAX));

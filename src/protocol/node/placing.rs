@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{ContentHash, NodeId};
-use crate::io::{Change, Outbox, Persist, Write};
+use crate::io::{Outbox, Persist};
 use crate::item::RecordKey;
 use crate::node::counting::Census;
 use crate::node::letting_go::LettingGo;
@@ -100,9 +100,8 @@ impl<S: Store> Node<S> {
         Ok(self.records.store().copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
-    /// Why the network does not take an upload at this node; `None` if it does.
-    pub(super) fn lack_of_place(&self, write: &Write) -> Option<NoPlace> {
-        let Change::Put(payload) = &write.change else { return None };
+    /// Why the network does not take an upload of `size` bytes at this node; `None` if it does.
+    pub fn lack_of_place(&self, size: u64) -> Option<NoPlace> {
         if let Some(copies) = self.placing.copies {
             let giving = || self.placing.sites.iter().filter(|site| site.offer.gives());
             if !giving().any(|site| site.id == self.id()) {
@@ -110,11 +109,11 @@ impl<S: Store> Node<S> {
             }
             // A guest that says that it is full must not stop the uploads of others.
             let needed = copies.min(giving().filter(|site| self.membership.trusts(site.id)).count());
-            if giving().filter(|site| site.id == self.id() || site.offer.fits(payload.size)).count() < needed {
+            if giving().filter(|site| site.id == self.id() || site.offer.fits(size)).count() < needed {
                 return Some(NoPlace::NetworkFull(needed));
             }
         }
-        self.contribution(self.membership.me().owner(), payload.size).filter(Contribution::is_overdrawn).map(NoPlace::BeyondShare)
+        self.contribution(self.membership.me().owner(), size).filter(Contribution::is_overdrawn).map(NoPlace::BeyondShare)
     }
 
     fn payload_of(&self, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreFault> {
