@@ -1,7 +1,7 @@
 //! Wiring and lifetime: builds a node, and stops its parts in the right order.
 //!
-//! This is the only place that makes threads and runtimes. Besides the HTTP workers, a node has three threads: the
-//! store's writer, the driver of the core, and the courier, which transfers payloads.
+//! Besides the HTTP workers, this starts three threads: the store's writer, the driver of the core, and the courier,
+//! which transfers payloads. The writer and the log each start one more.
 //!
 //! A stop takes these steps: event streams end; clients no longer wait for other nodes; the server accepts no new
 //! connections; requests in flight end; commits in flight end; the core tells other nodes that it leaves; the store

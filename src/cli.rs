@@ -11,6 +11,7 @@
 //! | `cli/put.rs`, `cli/get.rs` | uploads and downloads |
 //! | `cli/list.rs`, `cli/network.rs`, `cli/doctor.rs` | lists of blobs; members; what is wrong |
 //! | `cli/bucket.rs` | buckets |
+//! | `cli/messages.rs`, `cli/scrub.rs` | the message history; checking all payloads |
 //! | `cli/owners.rs` | inviting and expelling |
 //! | `cli/placement.rs` | the settings of a network; draining a node |
 //! | `cli/tokens.rs` | tokens and shared links |

@@ -5,7 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `gossip_cdn_protocol` (`src/protocol`) | the protocol core: a value without sockets, files, clock and threads |
-//! | [`app`] | wiring and lifetime; the only place that makes threads and runtimes |
+//! | [`app`] | wiring and lifetime: starts the threads of a node, and stops them |
 //! | [`cli`] | the command line |
 //! | [`config`] | flags, environment, file; the only reader of the environment |
 //! | [`driver`] | runs the core: passes inputs to it and performs its outputs |
@@ -30,6 +30,7 @@
 //! | when a write can be read at every node | `protocol/node/showing.rs` |
 //! | when a node counts as dead | `protocol/membership.rs` |
 //! | which HTTP status a fault gets | `http/errors.rs`; for other nodes `gossip/errors.rs` |
+//! | what a 304 or a 412 means | `http/conditional.rs`; for S3 `s3/conditions.rs` |
 //! | when a write is durable, and acknowledged | `store/writer/committer.rs`, `protocol/node.rs`; bytes of large payloads `store/upload.rs` |
 //! | how long the bytes of an old version are kept | `store/writer/commit.rs` |
 //! | what a client may do | `http/auth.rs`; tokens and shared links `protocol/grant.rs` |
@@ -45,15 +46,17 @@
 //! | who belongs to a closed network, and whose word counts there | `protocol/admission.rs`, `protocol/membership/trust.rs` |
 //! | which owner may write a blob | `protocol/node/owning.rs` |
 //! | which nodes keep a payload, and when one may let go of it | `protocol/placement.rs`, `protocol/node/letting_go.rs` |
+//! | how fast a repair goes | between blobs `protocol/node/reviewing.rs`; inside one `peers/throttle.rs` |
+//! | whether a blob that is not here is fetched or passed on | `http/download.rs`, `blobs/open.rs` |
 //! | what is cached, and what is evicted | `store/space.rs`, `store/writer/commit/eviction.rs` |
 //! | how much a guest may publish | `protocol/node/contributing.rs` |
 //! | the order of messages | `protocol/history.rs` |
 //! | which nodes vote on messages | `protocol/history/seats.rs` |
 //! | a full disk, a damaged payload | `store/reserve.rs`, `store/payloads.rs` |
 //!
-//! Dependencies go one way: `cli` → `app` → `s3`, `http`, `gossip`; `s3` → `http` → `buckets` → `blobs`; all of these →
-//! `driver`, `peers`, `store`; `driver` → the core, `peers`, `store`; `peers` → `store`. Control goes through the
-//! core; payload bytes do not. The proposals say why.
+//! Dependencies go one way: `cli` → `app` → `s3`, `http`, `gossip`; `s3` → `http` → `gossip`, `buckets`; `buckets` →
+//! `blobs`; all of these → `driver`, `peers`, `store`; `driver` → the core, `peers`, `store`; `peers` → `store`. Control
+//! goes through the core; payload bytes do not. The proposals say why.
 
 pub mod acme;
 pub mod app;

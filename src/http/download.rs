@@ -5,6 +5,8 @@
 //! 3. A client gets the right bytes or none: 503 before the first byte, a closed connection after it.
 //! 4. A single range is answered with 206, several with 206 and [`Framing`].
 //! 5. The server does not wait for a reader that takes nothing: the socket times out ([`super::on_connect`]).
+//! 6. A payload that is not here is fetched into the cache. If it is too large for that, or its first byte is late, its
+//!    bytes are passed on from a keeper ([`open`]).
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};

@@ -2,6 +2,8 @@
 //!
 //! A review takes payloads from the agenda, and holds a census of those that concern this node. Then the node fetches
 //! what it has to keep, and begins to let go of what its keepers have. Uploads, repairs and drains all go this way.
+//!
+//! Fetches take turns by the repair rate, unless no trusted node keeps the payload.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
