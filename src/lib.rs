@@ -55,8 +55,8 @@
 //! | a full disk, a damaged payload | `store/reserve.rs`, `store/payloads.rs` |
 //!
 //! Dependencies go one way: `cli` → `app` → `s3`, `http`, `gossip`; `s3` → `http` → `gossip`, `buckets`; `buckets` →
-//! `blobs`; all of these → `driver`, `peers`, `store`; `driver` → the core, `peers`, `store`; `peers` → `store`. Control
-//! goes through the core; payload bytes do not. The proposals say why.
+//! `blobs`; all of these → `driver`, `peers`, `store`; `driver` → the core, `peers`, `store`; `peers` → `store`.
+//! Control goes through the core; payload bytes do not. The proposals say why.
 
 pub mod acme;
 pub mod app;

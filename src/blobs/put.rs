@@ -1,14 +1,14 @@
 //! Receiving payloads, and the writes that publish them.
 //!
-//! Every upload takes these steps. `check_size` and `admit` check its size, the room on the disk and in the network, and
-//! the number of uploads. `receive` puts the bytes into the store. The API compares them with the client's digest.
+//! Every upload takes these steps. `check_size` and `admit` check its size, the room on the disk and in the network,
+//! and the number of uploads. `receive` puts the bytes into the store. The API compares them with the client's digest.
 //! `publish` writes the record and waits until it is durable here, and on as many nodes as the client asked for.
 //!
 //! 1. A payload is published only when all of it is here, durable or queued for the disk. An upload that ends earlier
 //!    leaves nothing behind.
 //! 2. After that it is published whatever happens to the client: if the connection resets, the answer is lost, not the
 //!    write.
-//! 3. An upload that is too large, or for which the disk or the network has no room, is refused as soon as this is known.
+//! 3. An upload that is too large, or finds no room on the disk or in the network, is refused as soon as this is known.
 
 use std::sync::Arc;
 

@@ -121,7 +121,7 @@ impl Store {
         self.room_for_rest(bytes, 0)
     }
 
-    /// The same for payloads that are to be fetched. The bytes that earlier transfers left need no room on the disk again.
+    /// The same for payloads that are to be fetched. Bytes that earlier transfers left need no new room on the disk.
     pub fn room_to_fetch(&self, wants: &[Missing]) -> io::Result<bool> {
         let bytes = wants.iter().map(|missing| missing.size).fold(0, u64::saturating_add);
         self.room_for_rest(bytes, wants.iter().map(|missing| self.shared.arrivals.allocated(missing.hash)).sum())

@@ -89,7 +89,8 @@ impl<S: Store> Node<S> {
         Some(holders)
     }
 
-    /// Whether this node has to keep a payload that no full node keeps already. If one does, a review ends the extra copy.
+    /// Whether this node has to keep a payload that no full node keeps already. If one does, a review ends the
+    /// extra copy.
     pub(super) fn is_keeper(&self, hash: ContentHash, size: u64) -> bool {
         let is_able = |site: &Site| site.offer.fits(size);
         self.placing.copies.is_none_or(|copies| Ranking::new(hash, &self.placing.sites).keepers(copies, is_able).contains(&self.id()))
