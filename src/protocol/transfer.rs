@@ -21,7 +21,8 @@
 //! 7. A large payload that only a repair wants is **throttled**: it comes at the repair rate. Such a transfer lasts
 //!    long, so it does not count for its peer. At most [`MAX_THROTTLED`] run at once, each from another peer, and one
 //!    payload does not get them all. If a reader or an upload wants the payload too, its transfers are hurried.
-//! 8. A repair keeps the turn that it was planned for. Repairs leave room for other wants, so none has to make way.
+//! 8. A repair keeps the turn that it was planned for. It makes way only if other wants fill the quarter of the
+//!    table that repairs leave free.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;
