@@ -52,8 +52,8 @@ const PIECE: usize = 256 << 10;
 const PIECES: usize = 4;
 /// Most addresses whose misbehaviour is counted separately.
 const MAX_STRANGERS: usize = 1024;
-/// Most payloads sent to trusted peers at once, and as many to guests. Beyond it, peers are asked to come back.
-const MAX_SENDING: usize = 32;
+/// Most pieces buffered for trusted peers at once, and as many for guests. Beyond it, peers are asked to come back.
+const MAX_SENDING: usize = 32 * PIECES;
 
 /// What the peer routes need.
 pub struct PeerContext {
@@ -239,22 +239,25 @@ async fn on_call(kind: Kind, request: &HttpRequest, body: Payload, context: &Pee
     }
 }
 
-/// Reads a request for payloads, and takes a permit to send them for as long as it is held.
+/// Reads a request for payloads, and takes a permit for each piece that an answer of `length` bytes can buffer.
 async fn ask<T: DeserializeOwned>(
     request: &HttpRequest,
     body: Payload,
     context: &PeerContext,
+    length: impl FnOnce(&T) -> u64,
 ) -> Result<(T, OwnedSemaphorePermit), Problem> {
     let (caller, request) = (caller(request, context)?, request.head());
     let (json, _) = read(request, caller, body, context).await?;
     let envelope = ours(request, context, caller, with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)))?;
     let sending = if is_trusted(caller, context).await? { &context.sending } else { &context.sending_to_guests };
-    let permit = Arc::clone(sending).try_acquire_owned().map_err(|_| errors::busy("too many payloads are being sent"))?;
+    let pieces = length(&envelope.body).div_ceil(PIECE as u64).clamp(1, PIECES as u64);
+    let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
+    let permit = Arc::clone(sending).try_acquire_many_owned(pieces).map_err(|_| errors::busy("too many payloads are being sent"))?;
     Ok((envelope.body, permit))
 }
 
 async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
-    let (PayloadsRequest { hashes }, _permit) = ask(&request, body, &context).await?;
+    let (PayloadsRequest { hashes }, _permit) = ask(&request, body, &context, |_| MAX_BATCH_BYTES).await?;
     if hashes.len() > MAX_BATCH {
         return Err(malformed(request.head(), &context, &format!("it asks for more than {MAX_BATCH} payloads")));
     }
@@ -278,7 +281,8 @@ async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerCont
 }
 
 async fn on_payload(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
-    let (PayloadRequest { hash, offset, end }, permit) = ask(&request, body, &context).await?;
+    let length = |asked: &PayloadRequest| asked.end.saturating_sub(asked.offset);
+    let (PayloadRequest { hash, offset, end }, permit) = ask(&request, body, &context, length).await?;
     let absent = || errors::no_payload(hash);
     let size = context.store.payload(hash).map_err(|fault| errors::unable(&fault))?.ok_or_else(absent)?.size();
     // Check this before the answer begins: if it broke off, this node would look like a dead holder.

@@ -6,9 +6,10 @@
 //!    [`MAX_HOLDERS`], each from another holder. The shell divides its bytes between them, so that no byte is asked for
 //!    twice ([`crate::parts`]). The first transfer that reports the payload here ends the want. If a holder fails, the
 //!    other transfers go on.
-//! 2. At most [`MAX_RUNNING`] transfers run at once, at most [`MAX_RUNNING_PER_PEER`] from one peer; large ones leave
-//!    room in both for small ones. A want whose holders are all busy waits for the end of a transfer, not for a time. A
-//!    further holder is sought [`WIDENING`] after the one before, behind every want that is due by then.
+//! 2. Transfers are limited by their bytes in flight, per peer and in total, so that distance does not limit them to
+//!    one payload per round trip. Each [`Lane`] has its own limits, so long transfers do not delay short ones. A want
+//!    whose holders are all busy waits for the end of a transfer, not for a time. A further holder is sought
+//!    [`WIDENING`] after the one before, behind every want that is due by then.
 //! 3. A want ends when the bytes are here, or when no record names them any more. Otherwise it is tried for ever. Each
 //!    time every candidate has failed, it pauses, longer than before; the pause ends early if a candidate that was away
 //!    is back. At most [`MAX_WANTS`] are held in memory. The store's list of missing payloads refills them as soon as
@@ -18,9 +19,9 @@
 //!    holder left.
 //! 5. If a client waits, its payload comes first, and strangers are asked when the nodes that surely have it are busy.
 //! 6. Records may disagree on the size of a payload; then one of them lies. Each claim is tried in turn.
-//! 7. A large payload that only a repair wants is **throttled**: it comes at the repair rate. Such a transfer lasts
-//!    long, so it does not count for its peer. At most [`MAX_THROTTLED`] run at once, each from another peer, and one
-//!    payload does not get them all. If a reader or an upload wants the payload too, its transfers are hurried.
+//! 7. A large payload that only a repair wants is **throttled**: it comes at the repair rate. At most
+//!    [`MAX_THROTTLED`] such transfers run at once, each from another peer, and one payload does not get them all. If a
+//!    reader or an upload wants the payload too, its transfers are hurried.
 //! 8. A repair keeps the turn that it was planned for. It makes way only if other wants fill the quarter of the
 //!    table that repairs leave free.
 
@@ -34,6 +35,7 @@ use crate::ids::{ContentHash, NodeId};
 use crate::io::{ClientCall, Fetch, TransferId};
 use crate::item::RecordKey;
 use crate::membership::Membership;
+use crate::parts::PART;
 use crate::store::Missing;
 use crate::time::Instant;
 
@@ -42,18 +44,19 @@ pub const MAX_WANTS: usize = 4096;
 /// No repair is planned while so many payloads are wanted. A repair that made way for an upload would lose its turn,
 /// and would delay all others by a second one.
 const MAX_WANTS_FOR_REPAIR: usize = MAX_WANTS / 4 * 3;
-/// If fewer wants than this are at hand, the store is asked for more. So many can be on their way at once.
-pub const REFILL_BELOW: usize = MAX_RUNNING * MAX_BATCH;
-/// Most transfers at once.
-pub const MAX_RUNNING: usize = 8;
-/// Most transfers from one peer at once, besides a throttled one.
-pub const MAX_RUNNING_PER_PEER: usize = 2;
-/// Most transfers of large payloads at once.
-pub const MAX_LARGE: usize = MAX_RUNNING - 2;
-/// Most transfers of large payloads from one peer at once.
-pub const MAX_LARGE_PER_PEER: usize = MAX_RUNNING_PER_PEER - 1;
-/// Most throttled transfers at once. They leave half of the room for large payloads to uploads and readers.
-pub const MAX_THROTTLED: usize = MAX_LARGE / 2;
+/// If fewer wants than this are at hand, the store is asked for more. It is enough to fill all batches.
+pub const REFILL_BELOW: usize = 8 * MAX_BATCH;
+/// A transfer starts only while its lane has fewer bytes in flight from the same peer.
+pub const MAX_IN_FLIGHT_PER_PEER: u64 = 8 << 20;
+/// A transfer starts only while its lane has fewer bytes in flight from all peers together.
+pub const MAX_IN_FLIGHT: u64 = 24 << 20;
+/// A transfer counts as at least this many bytes, because it also takes a connection, a thread and two files.
+pub const MIN_IN_FLIGHT: u64 = 512 << 10;
+/// Most throttled transfers at once.
+pub const MAX_THROTTLED: usize = 3;
+/// Most transfers at once. This follows from the limits of the lanes.
+pub const MAX_RUNNING: usize =
+    (MAX_IN_FLIGHT / MAX_BATCH_BYTES + MAX_IN_FLIGHT / MIN_IN_FLIGHT + 2 * (MAX_IN_FLIGHT / PART)) as usize + MAX_THROTTLED;
 /// Payloads of at least so many bytes are fetched from several holders at once. A guess: for a smaller one, finding a
 /// second holder takes longer than it saves.
 pub const PARALLEL_FROM: u64 = 16 << 20;
@@ -93,18 +96,58 @@ struct Want {
     ready: (Instant, u64),
     pause: Duration,
     waiters: Vec<ClientCall>,
-    /// Only readers want it. It may take the room of a small transfer, so that they do not wait for a large one.
+    /// Only readers want it. It has a lane of its own, so that they do not wait for other large payloads.
     is_cache: bool,
     /// The repair rate, as long as only a repair wants it.
     rate: Option<NonZeroU64>,
 }
 
-/// Which limits a transfer counts for.
+/// A class of transfers that share the limits on bytes in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lane {
-    Small,
+pub enum Lane {
+    /// Batches of payloads of up to [`SMALL`] bytes.
+    Batch,
+    /// Payloads of up to one [`PART`], which take one request.
+    Medium,
+    /// Payloads of several parts.
     Large,
+    /// The first transfer of a payload of several parts that only readers want.
+    Cache,
+    /// Repairs of payloads that are too large for a batch.
     Throttled,
+}
+
+impl Lane {
+    /// The lane for a payload of `size` bytes.
+    pub fn of(size: u64, is_throttled: bool, is_cache: bool) -> Self {
+        match size {
+            ..=SMALL => Self::Batch,
+            _ if is_throttled => Self::Throttled,
+            ..=PART => Self::Medium,
+            _ if is_cache => Self::Cache,
+            _ => Self::Large,
+        }
+    }
+
+    /// How many bytes a transfer of a payload of `size` bytes counts as. It requests one part at a time. A batch always
+    /// counts as full, so that small payloads queue up and share requests.
+    pub fn in_flight(self, size: u64) -> u64 {
+        match self {
+            Self::Batch => MAX_BATCH_BYTES,
+            Self::Medium => size.max(MIN_IN_FLIGHT),
+            Self::Large | Self::Cache | Self::Throttled => PART,
+        }
+    }
+
+    /// Whether another transfer may start while this many bytes are in flight from its peer and in total.
+    ///
+    /// The size of the new transfer does not matter. Otherwise a stream of smaller payloads could starve it.
+    pub fn has_room(self, from_peer: u64, total: u64) -> bool {
+        match self {
+            Self::Throttled => from_peer == 0 && total < MAX_THROTTLED as u64 * PART,
+            Self::Batch | Self::Medium | Self::Large | Self::Cache => from_peer < MAX_IN_FLIGHT_PER_PEER && total < MAX_IN_FLIGHT,
+        }
+    }
 }
 
 /// Which node to ask for a payload.
@@ -112,7 +155,7 @@ enum Lane {
 pub enum Choice {
     /// Ask that node.
     Holder(NodeId),
-    /// Each node that may hold it already has as many transfers as it may. The want waits until one ends.
+    /// Each node that may hold it already has as many bytes in flight as it may. The want waits until one ends.
     AllBusy,
     /// Every node was asked in vain. The want waits for its pause.
     Nobody,
@@ -135,11 +178,7 @@ impl Want {
     }
 
     fn lane(&self) -> Lane {
-        match self.rate {
-            _ if self.missing.size <= SMALL => Lane::Small,
-            None => Lane::Large,
-            Some(_) => Lane::Throttled,
-        }
+        Lane::of(self.missing.size, self.rate.is_some(), self.is_cache && self.running.is_empty())
     }
 
     /// Whether one more holder may be asked.
@@ -173,6 +212,8 @@ struct Running {
     /// Transfers from all nodes of a guest count as from one peer.
     account: NodeId,
     lane: Lane,
+    /// The bytes that it counts as in its lane.
+    in_flight: u64,
     hashes: BTreeSet<ContentHash>,
 }
 
@@ -315,11 +356,8 @@ impl Transfers {
         coming + due + self.blocked.len() < REFILL_BELOW
     }
 
-    /// The next want that is due, if a transfer can start now.
+    /// The next want that is due.
     pub fn due(&self, now: Instant) -> Option<Missing> {
-        if self.running.len() >= MAX_RUNNING {
-            return None;
-        }
         let (at, _, hash) = self.ready.first()?;
         if *at <= now { self.wants.get(hash).map(|want| want.missing.clone()) } else { None }
     }
@@ -327,7 +365,7 @@ impl Transfers {
     /// Chooses the node to ask for a payload that [`Self::due`] named.
     pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
         let Some(want) = self.wants.get(&hash) else { return Choice::Nobody };
-        let lane = if want.is_cache && want.running.is_empty() { Lane::Small } else { want.lane() };
+        let lane = want.lane();
         if lane == Lane::Throttled && want.running.len() + 1 >= MAX_THROTTLED {
             return Choice::AllBusy;
         }
@@ -348,23 +386,16 @@ impl Transfers {
         }
     }
 
-    fn is_free(&self, node: NodeId, lane: Lane) -> bool {
-        let in_lane = |lane| self.running.values().filter(move |running| running.lane == lane);
-        let of_peer = |lane| in_lane(lane).filter(|running| running.account == node).count();
-        let peer_has_room = of_peer(Lane::Small) + of_peer(Lane::Large) < MAX_RUNNING_PER_PEER;
-        let throttled = in_lane(Lane::Throttled).count();
-        let large_fits = in_lane(Lane::Large).count() + throttled < MAX_LARGE;
-        match lane {
-            Lane::Small => peer_has_room,
-            Lane::Large => large_fits && peer_has_room && of_peer(lane) < MAX_LARGE_PER_PEER,
-            Lane::Throttled => large_fits && throttled < MAX_THROTTLED && of_peer(lane) == 0,
-        }
+    fn is_free(&self, account: NodeId, lane: Lane) -> bool {
+        let in_lane = || self.running.values().filter(|running| running.lane == lane);
+        let from_peer = in_lane().filter(|running| running.account == account).map(|running| running.in_flight).sum();
+        lane.has_room(from_peer, in_lane().map(|running| running.in_flight).sum())
     }
 
     /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches others with it.
     pub fn start(&mut self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Option<Fetch> {
         let target = members.target(from)?;
-        let (lane, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.rate))?;
+        let (lane, size, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.missing.size, want.rate))?;
         let hashes = self.batch(hash, from, members, now);
         let transfer = TransferId(self.number());
         let mut wants = Vec::with_capacity(hashes.len());
@@ -380,7 +411,8 @@ impl Transfers {
             }
         }
         let cache = hashes.iter().copied().filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache)).collect();
-        self.running.insert(transfer, Running { from, account: members.account(from), lane, hashes: hashes.into_iter().collect() });
+        let (account, in_flight) = (members.account(from), lane.in_flight(size));
+        self.running.insert(transfer, Running { from, account, lane, in_flight, hashes: hashes.into_iter().collect() });
         Some(Fetch { transfer, from: target, wants, cache, rate: rate.filter(|_| lane == Lane::Throttled) })
     }
 
@@ -519,11 +551,8 @@ impl Transfers {
         self.wants.get(&hash).map(|want| want.missing.key)
     }
 
-    /// When the next want is due, if a transfer could be started then.
+    /// When the next want is due.
     pub fn deadline(&self) -> Option<Instant> {
-        if self.running.len() >= MAX_RUNNING {
-            return None;
-        }
         self.ready.first().map(|(at, _, _)| *at)
     }
 

@@ -71,27 +71,52 @@ fn small_payloads_travel_together_and_large_ones_alone() {
     assert!(transfers.due(Instant(0)).is_none(), "each payload is fetched once at a time");
 }
 
+/// Starts every transfer that the limits allow.
+fn start_due(transfers: &mut Transfers, members: &Membership) -> Vec<Fetch> {
+    std::iter::from_fn(|| start(transfers, members, Instant(0))).collect()
+}
+
 #[test]
-fn a_peer_that_sends_enough_is_asked_again_when_it_has_done_and_large_payloads_leave_room() {
-    let members = members(1);
-    let mut transfers = Transfers::default();
-    (0..3).for_each(|n| _ = transfers.want(missing(n, SMALL + 1), &[node(1)], None, Instant(0)));
-    (3..6).for_each(|n| _ = transfers.want(missing(n, 10), &[node(1)], None, Instant(0)));
-    let running: Vec<Fetch> = std::iter::from_fn(|| start(&mut transfers, &members, Instant(0))).collect();
-    assert_eq!(running.iter().map(|fetch| fetch.wants.len()).collect::<Vec<_>>(), [1, 3], "one large one, one batch");
+fn the_size_of_payloads_decides_how_many_are_in_flight_from_one_peer_and_from_all() {
+    for (size, from_one, from_all) in [(100 << 10, 16, 48), (1 << 20, 8, 24), (PART, 2, 6), (PARALLEL_FROM - 1, 2, 6)] {
+        for (peers, expected) in [(1, from_one), (10, from_all)] {
+            let mut transfers = Transfers::default();
+            (0..200).for_each(|n| _ = transfers.want(missing(n, size), &[node(1 + n % peers)], None, Instant(0)));
+            assert_eq!(start_due(&mut transfers, &members(peers)).len(), expected, "{size} bytes from {peers} peers");
+        }
+    }
+}
+
+#[test]
+fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_payloads_do_not_overtake() {
+    let (members, mut transfers) = (members(1), Transfers::default());
+    (0..20).for_each(|n| _ = transfers.want(missing(n, if n == 16 { PART } else { SMALL + 1 }), &[node(1)], None, Instant(0)));
+    let running = start_due(&mut transfers, &members);
     assert_eq!(transfers.deadline(), None, "the rest waits for an end, not for a time");
     transfers.drop_want(running[0].wants[0].hash);
     transfers.on_ended(running[0].transfer, Instant(0));
-    assert!(start(&mut transfers, &members, Instant(0)).is_some());
+    assert_eq!(Vec::from_iter(start_due(&mut transfers, &members).into_iter().flat_map(|fetch| fetch.wants)), [missing(16, PART)]);
+}
+
+#[test]
+fn large_payloads_leave_room_for_smaller_ones_and_for_readers() {
+    let (members, mut transfers) = (members(1), Transfers::default());
+    (0..3).for_each(|n| _ = transfers.want(missing(n, PART + 1), &[node(1)], None, Instant(0)));
+    assert_eq!(start_due(&mut transfers, &members).len(), 2);
+    (3..6).for_each(|n| _ = transfers.want(missing(n, 10), &[node(1)], None, Instant(0)));
+    transfers.want(missing(6, SMALL + 1), &[node(1)], None, Instant(0));
+    transfers.want_as_cache(missing(7, PART + 1), &[node(1)], ClientCall(1), Instant(0));
+    let started = start_due(&mut transfers, &members).into_iter().map(|fetch| (fetch.wants[0].hash.0[0], fetch.wants.len()));
+    assert_eq!(Vec::from_iter(started), [(3, 3), (6, 1), (7, 1)]);
 }
 
 #[test]
 fn a_waiting_reader_comes_first_and_turns_to_strangers() {
     let members = members(2);
     let mut transfers = Transfers::default();
-    (0..3).for_each(|n| _ = transfers.want(missing(n, SMALL + 1), &[node(1)], None, Instant(0)));
+    (0..3).for_each(|n| _ = transfers.want(missing(n, PART), &[node(1)], None, Instant(0)));
     while start(&mut transfers, &members, Instant(0)).is_some() {}
-    transfers.want(missing(2, SMALL + 1), &[node(1)], Some(ClientCall(1)), Instant(5));
+    transfers.want(missing(2, PART), &[node(1)], Some(ClientCall(1)), Instant(5));
     let fetch = start(&mut transfers, &members, Instant(5)).expect("a stranger is free");
     assert_eq!((fetch.from.id, fetch.wants[0].hash), (Some(node(2)), ContentHash([2; 32])));
 }

@@ -7,6 +7,7 @@ use gossip_cdn_protocol::io::{ClientCall, Counters, FetchFault, OwnCall, PeerCal
 use gossip_cdn_protocol::item::RecordKey;
 use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::transfer::Lane;
 use gossip_cdn_protocol::wire::{Kind, SnapshotRequest};
 use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, Node, NodeId, Now, Record, WallTime};
 use rand::rngs::ChaCha8Rng;
@@ -26,10 +27,12 @@ const SECOND: i64 = 1_000_000;
 const MOST_HURRIES: u32 = 1000;
 
 /// A transfer whose payloads are on their way to the disk.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Landing {
     pub(super) from: Option<NodeId>,
-    pub(super) is_throttled: bool,
+    pub(super) lane: Lane,
+    /// The bytes that it counts as in its lane.
+    pub(super) in_flight: u64,
     pub(super) open: usize,
     /// The payloads that become cache.
     pub(super) cache: Vec<ContentHash>,

@@ -11,7 +11,6 @@
 
 use gossip_cdn_protocol::admission::{Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::owner::{Guest, OwnerId};
-use gossip_cdn_protocol::transfer::MAX_RUNNING_PER_PEER;
 use gossip_cdn_protocol::{Command, Member, MemberState, NodeId, WallTime};
 use rand::RngExt;
 
@@ -104,12 +103,7 @@ impl World {
         let host = &self.hosts[number];
         let Some(core) = host.core.as_ref().filter(|_| self.forger.is_some() && !host.is_hostile()) else { return };
         let votes = core.history().epoch().voters.iter().any(|voter| self.is_hostile(*voter));
-        let from_guest = || host.landings.values().filter(|landing| landing.from.is_some_and(|from| self.is_hostile(from)));
-        let throttled = usize::from(from_guest().any(|landing| landing.is_throttled));
-        let fetches = from_guest().count();
         self.checker.require(!votes, || format!("n{number} lets a node of the hostile guest vote"));
-        self.checker
-            .require(fetches <= MAX_RUNNING_PER_PEER + throttled, || format!("n{number} gives the hostile guest {fetches} transfers"));
         for claim in claims {
             let holds = if self.is_hostile(claim.id) {
                 claim.owner() == HOSTILE && !claim.may_vote()

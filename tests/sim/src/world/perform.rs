@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use gossip_cdn_protocol::io::{CallFault, Change, OwnCall, PeerCall, Refusal, Reply, Target};
 use gossip_cdn_protocol::io::{Event as Noted, Misbehaviour, Written};
 use gossip_cdn_protocol::item::RecordKey;
+use gossip_cdn_protocol::transfer::Lane;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, Request, SnapshotAnswer, SnapshotRequest};
 use gossip_cdn_protocol::{BlobId, Command, Content, Input, Output, Persist};
 use rand::RngExt;
@@ -59,7 +60,7 @@ impl World {
             Output::Inspect(call, hashes) => self.inspect(number, call, hashes),
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Hurry(transfer) => {
-                let is_throttled = self.hosts[number].landings.get(&transfer).is_none_or(|landing| landing.is_throttled);
+                let is_throttled = self.hosts[number].landings.get(&transfer).is_none_or(|landing| landing.lane == Lane::Throttled);
                 self.checker.require(is_throttled, || format!("n{number} hurries a transfer that is not throttled"));
             }
             Output::IdentityTaken(conflict) => self.give_up(number, &conflict),

@@ -1,8 +1,8 @@
 //! Carries payloads from a holder's disk to the disk of the host that fetches them.
 
 use gossip_cdn_protocol::io::{Fetch, FetchFault, TransferId};
-use gossip_cdn_protocol::transfer::{MAX_RUNNING, MAX_RUNNING_PER_PEER, MAX_THROTTLED};
-use gossip_cdn_protocol::{ContentHash, Input};
+use gossip_cdn_protocol::transfer::{Lane, MAX_RUNNING};
+use gossip_cdn_protocol::{ContentHash, Input, NodeId};
 use rand::RngExt;
 
 use super::host::Landing;
@@ -30,13 +30,11 @@ impl World {
         let silence = fetch.wants.iter().map(|missing| (missing.hash, Arrived::Unreachable)).collect();
         let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchFault::Unreachable))).collect();
         host.fetches.insert(fetch.transfer);
-        let is_throttled = fetch.rate.is_some();
-        host.landings.insert(fetch.transfer, Landing { from: fetch.from.id, is_throttled, open: 0, cache: fetch.cache.clone(), results });
-        let alike = || host.landings.values().filter(|landing| landing.is_throttled == is_throttled);
-        let from_there = alike().filter(|landing| landing.from == fetch.from.id).count();
-        let fits = if is_throttled { from_there == 1 && alike().count() <= MAX_THROTTLED } else { from_there <= MAX_RUNNING_PER_PEER };
-        let bounded = host.landings.len() <= MAX_RUNNING && fits;
-        self.checker.require(bounded, || format!("n{number} runs more transfers at once than it says it does"));
+        let size = fetch.wants[0].size;
+        let lane = Lane::of(size, fetch.rate.is_some(), !fetch.cache.is_empty());
+        let landing = Landing { from: fetch.from.id, lane, in_flight: lane.in_flight(size), open: 0, cache: fetch.cache.clone(), results };
+        host.landings.insert(fetch.transfer, landing);
+        self.check_in_flight(number, &fetch, lane);
         self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: life, transfer: fetch.transfer, results: silence });
         let Some(to) = to else { return };
         if let Some(at) =
@@ -44,6 +42,17 @@ impl World {
         {
             self.at(at, Event::Serve { from: to, to: life, fetch });
         }
+    }
+
+    /// Fails if a transfer has started although its lane had no room. All nodes of the hostile guest count as one peer.
+    fn check_in_flight(&mut self, number: usize, fetch: &Fetch, lane: Lane) {
+        let host = &self.hosts[number];
+        let is_guest = |from: Option<NodeId>| !host.is_hostile() && from.is_some_and(|from| self.is_hostile(from));
+        let is_same_peer = |landing: &&Landing| landing.from == fetch.from.id || is_guest(landing.from) && is_guest(fetch.from.id);
+        let others = || host.landings.iter().filter(|(id, other)| **id != fetch.transfer && other.lane == lane).map(|(_, other)| other);
+        let from_peer = others().filter(is_same_peer).map(|other| other.in_flight).sum();
+        let fits = host.landings.len() <= MAX_RUNNING && lane.has_room(from_peer, others().map(|other| other.in_flight).sum());
+        self.checker.require(fits, || format!("n{number} has more bytes in flight than its limits allow"));
     }
 
     /// A holder reads the payloads that it was asked for.
@@ -92,8 +101,8 @@ impl World {
             return;
         }
         let plant = self.settings.plant;
-        let Landing { from, is_throttled, cache, .. } = self.hosts[to.0].landings.remove(&transfer).unwrap_or_default();
-        let mut landing = Landing { from, is_throttled, ..Landing::default() };
+        let Some(mut landing) = self.hosts[to.0].landings.remove(&transfer) else { return };
+        landing.results.clear();
         for (hash, arrived) in results {
             let full = self.hosts[to.0].full;
             self.meter_payload(to.0, hash, arrived);
@@ -102,7 +111,7 @@ impl World {
                 Arrived::Bytes(_) if plant == Some(Plant::FetchedWithoutBytes) => Ok(()),
                 Arrived::Bytes(bytes) if bytes.hash() == hash || plant == Some(Plant::UnverifiedBytes) => {
                     landing.open += 1;
-                    self.hosts[to.0].disk.queue_copy(hash, bytes, Some(transfer), cache.contains(&hash));
+                    self.hosts[to.0].disk.queue_copy(hash, bytes, Some(transfer), landing.cache.contains(&hash));
                     Ok(())
                 }
                 Arrived::Short(bytes) if plant == Some(Plant::PartTakenForWhole) => {
