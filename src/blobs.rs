@@ -85,6 +85,8 @@ pub enum BlobFault {
     VaultAway,
     /// The write was not done.
     Write(WriteFault),
+    /// The write is durable here, but no other node has confirmed its copy.
+    NoSecondCopy,
     /// This node is stopping.
     Stopped,
     /// The store fails.

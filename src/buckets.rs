@@ -4,12 +4,14 @@
 //!    upload into it, the bucket stays, and is private.
 //! 2. A bucket that two nodes make at once is one bucket, because its settings have the same GUID at both.
 //! 3. A new node may make a bucket before it has heard of it. That does not undo what an operator has set.
+//! 4. The write of an object succeeds only when it is durable on a second node, if a live node would keep it.
 
+use futures_util::future::join;
 use futures_util::stream;
-use gossip_cdn_protocol::io::WriteFault;
+use gossip_cdn_protocol::io::{WriteFault, Written};
 use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreFault, WallTime};
+use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreFault, Version, VersionId, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, Store};
 
 use crate::blobs::{Arrived, BlobFault, Blobs, Condition, Copies};
@@ -125,13 +127,19 @@ impl Buckets {
         if self.delete(name, "", &Condition::default()).await? { Ok(()) } else { Err(BucketFault::Unknown) }
     }
 
-    /// Publishes a payload under the key that it names, and waits until the live members serve it.
+    /// Publishes a payload under the key that it names, and waits until it is visible and has its second copy.
     pub async fn put(&self, arrived: Arrived, condition: Condition) -> Result<(), BlobFault> {
-        let blob = arrived.object.as_ref().map(|object| self.id(&object.bucket, &object.key));
-        for written in self.blobs.publish(blob, vec![arrived], condition, Copies::HERE).await? {
-            self.blobs.make_visible(written.blob).await;
+        for written in self.publish(arrived, condition).await? {
+            self.acknowledge(written.blob, written.version).await?;
         }
         Ok(())
+    }
+
+    /// Waits for the winner of a key as [`Self::put`] does, for a repeated request whose earlier attempt wrote it.
+    pub async fn confirm(&self, bucket: &str, key: &str) -> Result<(), BlobFault> {
+        let blob = self.id(bucket, key);
+        let winner = self.store.blob(blob)?.and_then(|record| record.winner().map(Version::id));
+        self.acknowledge(blob, winner.ok_or(WriteFault::Unknown)?).await
     }
 
     /// Deletes a key, and waits until the live members know that. Returns whether it was there.
@@ -152,8 +160,23 @@ impl Buckets {
         Ok(self.keys(bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.first().map(|object| object.stamp))
     }
 
+    async fn publish(&self, arrived: Arrived, condition: Condition) -> Result<Vec<Written>, BlobFault> {
+        let blob = arrived.object.as_ref().map(|object| self.id(&object.bucket, &object.key));
+        self.blobs.publish(blob, vec![arrived], condition, Copies::HERE).await
+    }
+
+    /// Waits until the live members serve a version, and until it has its second copy.
+    async fn acknowledge(&self, blob: BlobId, version: VersionId) -> Result<(), BlobFault> {
+        join(self.blobs.make_visible(blob), self.blobs.replicate(blob, version)).await.1
+    }
+
+    /// Settings have no bytes, so every member that serves them has a full copy.
     async fn write_settings(&self, settings: Object) -> Result<(), BlobFault> {
         let stored = self.blobs.receive::<BlobFault>(stream::empty()).await?;
-        self.put(Arrived::of_object(stored, "application/x-directory".to_owned(), settings), Condition::default()).await
+        let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings);
+        for written in self.publish(arrived, Condition::default()).await? {
+            self.blobs.make_visible(written.blob).await;
+        }
+        Ok(())
     }
 }

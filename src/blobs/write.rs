@@ -80,6 +80,11 @@ impl Blobs {
         }
     }
 
+    /// Waits until a version is durable on a second node, if a live node would keep it.
+    pub async fn replicate(&self, blob: BlobId, version: VersionId) -> Result<(), BlobFault> {
+        if self.driver.replicate(blob, version).await { Ok(()) } else { Err(BlobFault::NoSecondCopy) }
+    }
+
     /// Writes a tombstone over everything this node has seen of the blob.
     pub async fn delete(&self, blob: BlobId, condition: &Condition) -> Result<Written, BlobFault> {
         let write = Write { blob: Some(blob), change: Change::Delete, condition: None, copies: 1, timeout: Duration::ZERO };

@@ -13,7 +13,7 @@ use gossip_cdn_protocol::io::{
 use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
-use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault, VersionId};
 use gossip_cdn_shell::events::Feed;
 use gossip_cdn_store::{History, Life, Store};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -128,6 +128,11 @@ impl Handle {
     /// Waits until the live members serve this node's record of a blob. Returns whether all of them said so in time.
     pub async fn make_visible(&self, blob: BlobId) -> bool {
         self.alone.load(Ordering::Relaxed) || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
+    }
+
+    /// Waits for a second durable copy of a version. Returns false if a live node would keep one, but none confirmed it.
+    pub async fn replicate(&self, blob: BlobId, version: VersionId) -> bool {
+        self.alone.load(Ordering::Relaxed) || self.command(Command::Replicate(blob, version)).await == Ok(Reply::Replicated(true))
     }
 
     /// Fetches a payload ahead of others. Resolves when it is durable here, or when no holder answered.

@@ -84,6 +84,8 @@ pub enum Fault {
     Busy,
     /// No majority could be asked to decide a conditional write.
     NoMajority,
+    /// A write is durable on this node only, although another node would keep it.
+    NoSecondCopy,
     /// A conditional write may still succeed.
     Undecided,
     /// The body came more slowly than this patience allows.
@@ -252,6 +254,11 @@ impl Fault {
                 "no-majority",
                 "A write with a condition needs a majority of the voters, and this node could not ask one; nothing was written. Try \
                  again or at another node; `gossip-cdn doctor` says what is missing.",
+                1,
+            ),
+            Self::NoSecondCopy => unavailable(
+                "no-second-copy",
+                "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.",
                 1,
             ),
             Self::Undecided => Problem::new(
@@ -502,6 +509,7 @@ impl From<blobs::BlobFault> for Fault {
             blobs::BlobFault::VaultAway => Self::VaultAway,
             blobs::BlobFault::NoHolder => Self::NoHolder,
             blobs::BlobFault::Write(fault) => fault.into(),
+            blobs::BlobFault::NoSecondCopy => Self::NoSecondCopy,
             blobs::BlobFault::Stopped => Self::Stopped,
             blobs::BlobFault::Store(fault) => Self::Store(fault),
             blobs::BlobFault::Disk(error) => Self::Disk(error),

@@ -256,6 +256,8 @@ pub enum Command {
     Write(Write),
     /// Wait until the live members that this node trusts serve its record of the blob, for a second at most.
     MakeVisible(BlobId),
+    /// Wait until this version, which is durable here, is durable on a second node too, if a live node would keep it.
+    Replicate(BlobId, VersionId),
     /// Fetch this payload now, because a reader waits for it.
     Want(Missing),
     /// List the nodes that hold the winner's payload durably.
@@ -378,6 +380,8 @@ pub enum Reply {
     Write(Result<Written, WriteFault>),
     /// To [`Command::MakeVisible`]: whether all of these members have said so.
     Visible(bool),
+    /// To [`Command::Replicate`]: false if a live node would keep the version, but none has confirmed a copy in time.
+    Replicated(bool),
     /// To [`Command::Want`]: the payload is here durably, or no holder could be reached.
     Want(Result<(), NoHolder>),
     /// To [`Command::Holders`]; `None` if the blob has no payload.

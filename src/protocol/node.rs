@@ -34,6 +34,7 @@ mod placing;
 mod probing;
 mod proposing;
 mod reviewing;
+mod second_copy;
 mod showing;
 mod snapshot;
 mod work;
@@ -252,6 +253,7 @@ pub struct Node<S> {
     transfers: Transfers,
     placing: Placing,
     copies: Copies,
+    second_copies: second_copy::SecondCopies,
     owed: Owed,
     searches: BTreeMap<ClientCall, HolderSearch>,
     calls: BTreeMap<OwnCall, Purpose>,
@@ -341,6 +343,7 @@ impl<S: Store> Node<S> {
             snapshot: Snapshot::default(),
             transfers: Transfers::default(),
             copies: Copies::default(),
+            second_copies: second_copy::SecondCopies::default(),
             owed: Owed::default(),
             searches: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -443,6 +446,7 @@ impl<S: Store> Node<S> {
             self.transfers.deadline(),
             self.placing.deadline(),
             self.copies.deadline(),
+            self.second_copies.deadline(),
             self.lan.as_ref().map(Lan::deadline),
             self.snapshot.deadline(),
             Some(self.next_exchange),
@@ -550,6 +554,7 @@ impl<S: Store> Node<S> {
         self.drop_censuses(out);
         self.placing.letting_go.refuse_all(out);
         self.settle_copies(Instant(u64::MAX), out);
+        self.second_copies.stop(out);
         tell_no_holder(self.transfers.drop_all(), out);
     }
 
@@ -642,6 +647,7 @@ fn refuse(fault: &StoreFault, key_taken: bool, input: Input, cluster: &str, out:
     let reply = match command {
         Command::Write(_) => Reply::Write(Err(if key_taken { WriteFault::KeyTaken } else { WriteFault::Store(fault.clone()) })),
         Command::MakeVisible(_) => Reply::Visible(false),
+        Command::Replicate(..) => Reply::Replicated(false),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
         Command::Holders(_) => Reply::Holders(None),
         Command::Count(_) => Reply::Count(None),

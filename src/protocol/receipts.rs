@@ -4,7 +4,8 @@
 //! copy, and asks further peers while receipts are missing. The answering half ([`Owed`]) remembers which peer wants a
 //! receipt for which version, until record and payload are both on disk here.
 //!
-//! 1. A receipt is sent only for a version that is live in the persisted record and whose payload is held durably.
+//! 1. A receipt is sent only if the persisted record has the version and its payload is held durably. If the version
+//!    was overwritten, the same must hold for its successor. Otherwise writes of a hot key would never get receipts.
 //! 2. A node counts once, however often it answers. All nodes of a guest count once together.
 //! 3. Both tables are bounded. Beyond the bound, the asking half refuses a write, and the answering half drops the
 //!    request; the asking node then turns to other peers.
@@ -12,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::ids::NodeId;
+use crate::ids::{ContentHash, NodeId};
 use crate::io::{ClientCall, Written};
 use crate::item::RecordKey;
 use crate::time::Instant;
@@ -126,6 +127,8 @@ impl Copies {
 #[derive(Debug, Default)]
 pub struct Owed {
     owed: BTreeMap<RecordKey, BTreeSet<(Receipt, NodeId)>>,
+    /// The payloads that the receipts of a record wait for; at most one for each receipt.
+    awaited: BTreeMap<RecordKey, BTreeSet<ContentHash>>,
     len: usize,
 }
 
@@ -137,9 +140,20 @@ impl Owed {
         }
     }
 
+    /// Remembers that a receipt owed for the record waits for this payload.
+    pub fn await_payload(&mut self, key: RecordKey, hash: ContentHash) {
+        self.awaited.entry(key).or_default().insert(hash);
+    }
+
+    /// The records whose receipts wait for this payload. Several blobs may have the same bytes.
+    pub fn awaiting(&self, hash: ContentHash) -> impl Iterator<Item = RecordKey> {
+        self.awaited.iter().filter(move |(_, hashes)| hashes.contains(&hash)).map(|(key, _)| *key)
+    }
+
     /// Takes the receipts owed for a record. The caller sends each one or puts it back with [`Self::owe`].
     pub fn take(&mut self, key: RecordKey) -> BTreeSet<(Receipt, NodeId)> {
         let taken = self.owed.remove(&key).unwrap_or_default();
+        self.awaited.remove(&key);
         self.len -= taken.len();
         taken
     }
@@ -147,7 +161,7 @@ impl Owed {
     /// Asserts what must hold at all times.
     pub fn check(&self) {
         assert_eq!(self.len, self.owed.values().map(BTreeSet::len).sum::<usize>(), "the count is right");
-        assert!(self.len <= MAX_OWED, "the table is bounded");
+        assert!(self.len <= MAX_OWED && self.awaited.len() <= self.len, "the table is bounded");
     }
 }
 

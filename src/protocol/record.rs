@@ -74,6 +74,11 @@ impl Record {
         self.versions.iter().find(|version| version.id() == id)
     }
 
+    /// The live version of that name or, if it was overwritten, a live version whose writer had seen it.
+    pub fn version_or_successor(&self, id: VersionId) -> Option<&Version> {
+        self.version(id).or_else(|| self.versions.iter().find(|version| version.clock.entry(id.origin) >= id.stamp))
+    }
+
     /// The clock of everything in this record, which is what a write at this node has seen.
     pub fn join(&self) -> VectorClock {
         let mut join = VectorClock::default();

@@ -33,7 +33,6 @@ use rand::rngs::ChaCha8Rng;
 
 use crate::ids::{ContentHash, NodeId};
 use crate::io::{ClientCall, Fetch, TransferId};
-use crate::item::RecordKey;
 use crate::membership::Membership;
 use crate::parts::PART;
 use crate::store::Missing;
@@ -544,11 +543,6 @@ impl Transfers {
     /// Whether some transfer is bringing that payload.
     pub fn is_coming(&self, hash: ContentHash) -> bool {
         self.wants.get(&hash).is_some_and(|want| !want.running.is_empty())
-    }
-
-    /// The record because of which a payload is wanted.
-    pub fn key_of(&self, hash: ContentHash) -> Option<RecordKey> {
-        self.wants.get(&hash).map(|want| want.missing.key)
     }
 
     /// When the next want is due.

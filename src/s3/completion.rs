@@ -2,7 +2,8 @@
 //!
 //! 1. The parts are removed only after the object is durable. After a crash the client can complete again.
 //! 2. The work goes on if the client gives up waiting. A repeated request waits for it.
-//! 3. The object names its upload, so a repeated request succeeds for as long as that object is the winner.
+//! 3. The object names its upload, so a repeated request succeeds for as long as that object is the winner. It
+//!    still waits for the second copy, which the earlier request may not have got.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -65,6 +66,7 @@ pub(super) async fn complete_multipart_upload(
     let winner = call.context.buckets.object(&input.bucket, &input.key)?.map(|(_, payload)| facts_of(&payload).clone());
     let facts = match winner.filter(|facts| facts.get(UPLOAD) == Some(&upload.id.to_string())) {
         Some(facts) => {
+            call.context.buckets.confirm(&input.bucket, &input.key).await?;
             remove(&upload).await;
             facts
         }

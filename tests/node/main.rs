@@ -44,6 +44,7 @@ mod public_invitation;
 mod ranges;
 mod readers;
 mod replace;
+mod second_copy;
 mod service;
 mod sites;
 mod strangers;

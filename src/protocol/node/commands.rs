@@ -39,6 +39,7 @@ impl<S: Store> Node<S> {
                 }
             }
             Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
+            Command::Replicate(blob, version) => self.on_replicate(now, call, blob, version, out)?,
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
             Command::Count(_) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
@@ -251,6 +252,7 @@ impl<S: Store> Node<S> {
         self.expelling.iter_mut().for_each(|(.., until)| *until = now.instant);
         self.end_expelling(now, out);
         self.settle_copies(Instant(u64::MAX), out);
+        self.second_copies.stop(out);
         self.conclude_sayings(out);
         self.proposals.stop(out);
         self.retire(now, call, out);

@@ -10,6 +10,9 @@ use crate::wire::Receipts;
 
 impl<S: Store> Node<S> {
     pub(super) fn on_receipts(&mut self, from: NodeId, receipts: Receipts, out: &mut Outbox) {
+        if self.membership.trusts(from) {
+            receipts.receipts.iter().for_each(|receipt| self.second_copies.on_receipt(*receipt, out));
+        }
         let from = if is_planted(Bug::GuestCountedTwice) { from } else { self.membership.account(from) };
         for receipt in receipts.receipts {
             for (call, written) in self.copies.on_receipt(from, receipt) {
@@ -80,8 +83,8 @@ impl<S: Store> Node<S> {
     fn on_payload_here(&mut self, hash: ContentHash, out: &mut Outbox) {
         // Several transfers may fetch one payload. Only the first that reports it counts; the others end with it.
         self.counters.payloads_fetched += u64::from(self.transfers.wants(hash));
-        // Receipts may be due for the record that names it.
-        self.unsettled.extend(self.transfers.key_of(hash));
+        // Receipts may be due for the records that name it.
+        self.unsettled.extend(self.owed.awaiting(hash));
         for call in self.transfers.drop_want(hash) {
             out.push(Output::Reply(call, Reply::Want(Ok(()))));
         }

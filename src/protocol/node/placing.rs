@@ -117,9 +117,10 @@ impl<S: Store> Node<S> {
         self.contribution(self.membership.me().owner(), size).filter(Contribution::is_overdrawn).map(NoPlace::BeyondShare)
     }
 
-    fn payload_of(&self, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreFault> {
+    /// The payload that a receipt for this version stands for.
+    pub(super) fn payload_of(&self, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreFault> {
         let record = self.records.record(key)?;
-        let payload = record.version(version).and_then(|version| version.content.payload());
+        let payload = record.version_or_successor(version).and_then(|version| version.content.payload());
         Ok(payload.map(|payload| Missing { hash: payload.hash, size: payload.size, key }))
     }
 

@@ -51,6 +51,7 @@ impl<S: Store> Node<S> {
         self.start_transfers(now, out)?;
         self.settle_receipts(out)?;
         self.seek_copies(now, out)?;
+        self.seek_second_copies(now, out)?;
         self.push_news(now);
         self.send_rumors(out)
     }
@@ -256,14 +257,15 @@ impl<S: Store> Node<S> {
             }
             let record = self.records.record(key)?;
             for (receipt, to) in owed {
-                // A version that was covered meanwhile gets no receipt, because this node does not hold it any more.
-                let Some(version) = record.version(receipt.version) else { continue };
-                let here = version.content.payload().map_or(Ok(true), |payload| self.keeps(payload.hash))?;
+                let Some(version) = record.version_or_successor(receipt.version) else { continue };
+                let hash = version.content.payload().map(|payload| payload.hash);
+                let here = hash.map_or(Ok(true), |hash| self.keeps(hash))?;
                 let here = here || is_planted(Bug::ReceiptWithoutPayload);
                 if here && !self.records.is_pending(key) {
                     due.entry(to).or_default().push(receipt);
                 } else {
                     self.owed.owe(key, receipt, to);
+                    hash.into_iter().for_each(|hash| self.owed.await_payload(key, hash));
                 }
             }
         }

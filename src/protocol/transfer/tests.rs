@@ -4,7 +4,7 @@ use rand::SeedableRng;
 
 use super::*;
 use crate::ids::{BlobId, PublicKey};
-use crate::item::{ItemHasher, KeyHash};
+use crate::item::{ItemHasher, KeyHash, RecordKey};
 use crate::member::{Member, MemberState};
 use crate::record::tests::node;
 

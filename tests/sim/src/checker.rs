@@ -247,10 +247,12 @@ impl Checker {
         }
     }
 
-    /// A node sends a receipt, which promises that it has a version.
+    /// A node sends a receipt, which promises that it has a version, or one that has overwritten it.
     pub(crate) fn on_receipt(&mut self, host: usize, disk: &Disk, record: &Record, receipt: Receipt) {
         let version = record.version(receipt.version);
-        let held = version.is_some_and(|version| version.content.payload().is_none_or(|payload| disk.bytes(payload.hash).is_some()));
+        let has_bytes = |version: &Version| version.content.payload().is_none_or(|payload| disk.bytes(payload.hash).is_some());
+        let mut successors = record.versions().iter().filter(|version| self.covers(receipt.id, version.id(), receipt.version));
+        let held = version.map_or_else(|| successors.any(has_bytes), has_bytes);
         self.require(held, || format!("n{host} gives a receipt for {} of {} and does not hold it", receipt.version, receipt.id));
     }
 

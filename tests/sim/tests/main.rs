@@ -14,4 +14,5 @@ mod meter;
 mod owners;
 mod placement;
 mod scenarios;
+mod second_copy;
 mod swarm;

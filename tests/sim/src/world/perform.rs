@@ -180,6 +180,7 @@ impl World {
                 Reply::Forget(result) => format!("forgotten: {}", result.is_ok()),
                 Reply::Ledger(result) => format!("ledger {result:?}"),
                 Reply::Visible(everywhere) => format!("visible: {everywhere}"),
+                Reply::Replicated(is_replicated) => format!("replicated: {is_replicated}"),
                 Reply::Concluded => "concluded".into(),
                 Reply::Left => "left".into(),
             };

@@ -1,0 +1,126 @@
+//! An S3 write succeeds only when a second node has it, if a live node would keep it.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use gossip_cdn_cluster::{Answer, Node, alive, eventually, noise, send};
+
+/// Half of the round trip between distant nodes.
+const DELAY: Duration = Duration::from_millis(25);
+const FLAGS: [&str; 3] = ["--no-bootstrap", "--s3-bucket", "photos"];
+
+/// A request to the S3 API. A node without credentials accepts it unsigned.
+fn s3(node: &Node, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    let headers = [&[("x-amz-content-sha256", "UNSIGNED-PAYLOAD")], headers].concat();
+    send(method, &node.url(&format!("/photos/{target}")), &headers, (method != "GET").then_some(body))
+}
+
+/// Uploads one part. Returns the target and the body of the request that completes the upload.
+fn upload_part(node: &Node, key: &str, bytes: &[u8]) -> (String, String) {
+    let created = s3(node, "POST", &format!("{key}?uploads"), &[], b"").text();
+    let target = format!("{key}?uploadId={}", created.split("UploadId>").nth(1).unwrap().trim_end_matches("</"));
+    let part = s3(node, "PUT", &format!("{target}&partNumber=1"), &[], bytes);
+    let part = format!("<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>", part.header("etag"));
+    (target, format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"))
+}
+
+/// Starts a node that its peers reach through a relay, which delays both directions.
+fn distant_node() -> Node {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (url, authority) = (format!("http://{}", listener.local_addr().unwrap()), Arc::new(OnceLock::<String>::new()));
+    let upstream = Arc::clone(&authority);
+    thread::spawn(move || {
+        for caller in listener.incoming().flatten() {
+            let Some(Ok(node)) = upstream.get().map(TcpStream::connect) else { continue };
+            delay(caller.try_clone().unwrap(), node.try_clone().unwrap());
+            delay(node, caller);
+        }
+    });
+    let node = Node::start(&[&FLAGS[..], &["--advertise", &url]].concat());
+    authority.set(node.server.authority().to_owned()).unwrap();
+    node
+}
+
+/// Passes bytes on [`DELAY`] after they arrive, without limiting their rate.
+fn delay(mut from: TcpStream, mut to: TcpStream) {
+    let (sender, receiver) = mpsc::sync_channel(256);
+    thread::spawn(move || {
+        let mut piece = vec![0; 64 << 10];
+        while let Ok(length @ 1..) = from.read(&mut piece)
+            && sender.send((Instant::now() + DELAY, piece[..length].to_vec())).is_ok()
+        {}
+    });
+    thread::spawn(move || {
+        // Either side may be gone, here and below.
+        drop(to.set_nodelay(true));
+        drop(receiver.into_iter().try_for_each(|(due, piece)| {
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+            to.write_all(&piece)
+        }));
+        drop(to.shutdown(Shutdown::Both));
+    });
+}
+
+fn distant_nodes<const COUNT: usize>() -> [Node; COUNT] {
+    let nodes: [Node; COUNT] = std::array::from_fn(|_| distant_node());
+    nodes[1..].iter().for_each(|node| nodes[0].introduce(node));
+    eventually("all nodes have met", || nodes.iter().all(|node| node.status()["live_members"] == COUNT));
+    nodes
+}
+
+/// Runs `request` for each number below `count`, from 32 clients.
+fn concurrently(count: u64, request: impl Fn(u64) + Sync) {
+    thread::scope(|scope| {
+        for client in 0..32 {
+            let request = &request;
+            scope.spawn(move || (client..count).step_by(32).for_each(request));
+        }
+    });
+}
+
+#[test]
+fn no_acknowledged_upload_is_lost_when_its_node_is_killed_far_from_the_others() {
+    let mut nodes = distant_nodes::<3>();
+    let photo = |n| noise(100 << 10, n + 1);
+    concurrently(300, |n| assert_eq!(s3(&nodes[0], "PUT", &n.to_string(), &[], &photo(n)).status, 200));
+    nodes[0].server.kill();
+    concurrently(300, |n| {
+        for node in &nodes[1..] {
+            eventually("the survivors serve the upload", || s3(node, "GET", &n.to_string(), &[], b"").body == photo(n));
+        }
+    });
+}
+
+#[test]
+fn concurrent_overwrites_of_one_key_all_succeed() {
+    let nodes = distant_nodes::<2>();
+    concurrently(96, |n| assert_eq!(s3(&nodes[usize::from(n % 4 == 0)], "PUT", "hot", &[], &noise(100 << 10, n + 1)).status, 200));
+}
+
+#[test]
+fn every_kind_of_write_gets_503_while_the_only_live_peer_cannot_store_it() {
+    // While the network keeps all copies, a node does not tell the others that it is full.
+    let (node, mut full) = (Node::start(&[&FLAGS[..], &["--copies", "all"]].concat()), Node::start(&["--no-bootstrap", "--space", "1000"]));
+    let bytes = noise(200_000, 1);
+    let [earlier, new] = ["earlier", "new"].map(|key| upload_part(&node, key, &bytes));
+    let complete = |(target, parts): &(String, String)| s3(&node, "POST", target, &[], parts.as_bytes());
+    assert_eq!(complete(&earlier).status, 200, "a node that is alone does not wait");
+    node.introduce(&full);
+    eventually("the nodes have met", || alive(&node) == 2);
+    let writes: [&(dyn Fn() -> Answer + Sync); 5] = [
+        &|| s3(&node, "PUT", "plain", &[], &bytes),
+        &|| s3(&node, "PUT", "conditional", &[("if-none-match", "*")], &bytes),
+        &|| s3(&node, "PUT", "copy", &[("x-amz-copy-source", "photos/earlier")], b""),
+        &|| complete(&new),
+        &|| complete(&earlier),
+    ];
+    let answers = thread::scope(|scope| writes.map(|write| scope.spawn(write)).map(|write| write.join().unwrap()));
+    for (write, answer) in answers.iter().enumerate() {
+        assert!(answer.status == 503 && answer.text().contains("no other node has confirmed a copy"), "write {write}: {}", answer.text());
+    }
+    full.server.terminate();
+    assert_eq!(complete(&new).status, 200);
+}

@@ -1,0 +1,143 @@
+//! A client waits for a second durable copy of its write, if a live node would keep one.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::io::{ClientCall, Reply};
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::{BlobId, Command};
+use gossip_cdn_sim::world::Unsynced;
+use gossip_cdn_sim::{Wish, World};
+
+use crate::closed::seconds;
+
+const STEP: Duration = Duration::from_millis(1);
+
+fn blob(n: u64) -> BlobId {
+    BlobId(uuid::Uuid::from_u128(n.into()))
+}
+
+/// A network that keeps this many copies; 0 means all.
+fn network(nodes: usize, copies: u8) -> World {
+    let mut world = World::calm(1, false);
+    world.acquainted(nodes);
+    world.run_for(seconds(1));
+    world.set_copies(0, copies, 3600);
+    world.run_for(seconds(5));
+    world
+}
+
+/// Runs the world until the call is answered. Returns the reply and the simulated time that it took.
+fn await_reply(world: &mut World, call: ClientCall) -> (Reply, Duration) {
+    for steps in 0..200_000 {
+        if let Some(reply) = world.reply(call) {
+            assert_eq!(world.failure(), None);
+            return (reply, STEP * steps);
+        }
+        world.run_for(STEP);
+    }
+    panic!("no reply: {:?}", world.failure());
+}
+
+/// Writes at host 0, and begins to wait for the second copy.
+fn upload(world: &mut World, wish: Wish) -> ClientCall {
+    let call = world.write(0, wish).expect("the host runs");
+    let (Reply::Write(Ok(written)), _) = await_reply(world, call) else { panic!("not written") };
+    world.ask(0, Command::Replicate(written.blob, written.version)).expect("the host runs")
+}
+
+/// The simulated time until the wait succeeds.
+fn replicated(world: &mut World, call: ClientCall) -> Duration {
+    let (reply, time) = await_reply(world, call);
+    assert_eq!(reply, Reply::Replicated(true));
+    time
+}
+
+#[test]
+fn another_node_keeps_the_payload_at_the_reply_whether_or_not_the_writer_is_a_keeper() {
+    for (nodes, copies) in [(2, 0), (3, 3), (6, 2)] {
+        let mut world = network(nodes, copies);
+        for n in 0..12 {
+            let call = upload(&mut world, Wish::put(Some(blob(n)), n, 1 << 20));
+            replicated(&mut world, call);
+            assert!(world.keeping(blob(n)).iter().any(|host| *host != 0), "blob {n} with {nodes} nodes");
+        }
+    }
+}
+
+#[test]
+fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
+    let (mut draining, full, mut with_guest) = (network(2, 3), network(2, 3), World::calm(1, false));
+    draining.drain(1, true);
+    full.give(1, 1000);
+    with_guest.close();
+    (0..2).for_each(|_| _ = with_guest.add());
+    with_guest.give_to_guest([1], OwnerId(7), false);
+    (0..2).for_each(|host| with_guest.start(host));
+    for (case, mut world) in [network(1, 3), network(3, 1), draining, full, with_guest].into_iter().enumerate() {
+        world.run_for(seconds(15));
+        let call = upload(&mut world, Wish::put(Some(blob(1)), 1, 1 << 20));
+        assert_eq!(world.reply(call), Some(Reply::Replicated(true)), "case {case}");
+    }
+}
+
+#[test]
+fn another_node_takes_the_place_of_a_keeper_that_has_just_died() {
+    let mut world = network(3, 2);
+    world.crash(1, Unsynced::KeepAll);
+    let calls: Vec<_> = (0..12).map(|n| upload(&mut world, Wish::put(Some(blob(n)), n, 1000))).collect();
+    calls.into_iter().for_each(|call| _ = replicated(&mut world, call));
+    assert!((0..12).all(|n| world.keeping(blob(n)).contains(&2)));
+}
+
+#[test]
+fn the_wait_for_the_only_peer_ends_when_it_is_declared_dead_and_not_before() {
+    let mut world = network(2, 3);
+    world.crash(1, Unsynced::KeepAll);
+    let call = upload(&mut world, Wish::put(Some(blob(1)), 1, 1000));
+    replicated(&mut world, call);
+    assert!(world.members(0).iter().all(|view| view.is_self || !view.member.state.is_live()));
+}
+
+#[test]
+fn the_wait_fails_if_a_live_peer_gets_no_copy_and_a_larger_payload_gets_more_time() {
+    for (size, timeout) in [(1000, 20), (10 << 20, 30)] {
+        let mut world = network(2, 0);
+        // While the network keeps all copies, a node does not tell the others that it is full.
+        world.give(1, 1);
+        let call = upload(&mut world, Wish::put(Some(blob(1)), 1, size));
+        let (reply, time) = await_reply(&mut world, call);
+        assert_eq!((reply, time.as_secs()), (Reply::Replicated(false), timeout));
+    }
+}
+
+#[test]
+fn a_node_that_stops_does_not_report_a_copy_that_it_has_not_seen() {
+    let mut world = network(2, 3);
+    let waiting = upload(&mut world, Wish::put(Some(blob(1)), 1, 1 << 30));
+    world.ask(0, Command::Conclude);
+    let late = upload(&mut world, Wish::put(Some(blob(2)), 2, 1 << 30));
+    assert_eq!([waiting, late].map(|call| world.reply(call)), [Some(Reply::Replicated(false)), Some(Reply::Replicated(false))]);
+}
+
+#[test]
+fn overwritten_versions_are_confirmed_by_the_copy_of_their_successor() {
+    for (nodes, copies) in [(2, 0), (6, 2)] {
+        let mut world = network(nodes, copies);
+        let writes: Vec<_> = (0..8).filter_map(|n| world.write(0, Wish::put(Some(blob(1)), n, 1 << 20))).collect();
+        let replies: Vec<_> = writes.into_iter().map(|call| await_reply(&mut world, call).0).collect();
+        for reply in replies {
+            let Reply::Write(Ok(written)) = reply else { panic!("not written") };
+            let call = world.ask(0, Command::Replicate(written.blob, written.version)).expect("the host runs");
+            replicated(&mut world, call);
+            assert!(world.keeping(blob(1)).iter().any(|host| *host != 0));
+        }
+    }
+}
+
+#[test]
+fn blobs_with_the_same_bytes_are_all_confirmed_when_the_bytes_arrive() {
+    let mut world = network(2, 0);
+    let [first, second] = [1, 2].map(|n| upload(&mut world, Wish::put(Some(blob(n)), 1, 12 << 20)));
+    replicated(&mut world, first);
+    assert!(replicated(&mut world, second) < Duration::from_millis(50), "it does not wait for the next request");
+}
