@@ -321,12 +321,14 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
 
 /// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for payloads, whose own
 /// `HEAD` reads none.
-pub async fn admit(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     let is_payload = links::is_payload(request.path());
     let reach = match examine(request.request()).await {
         Ok(reach) => reach,
         Err(fault) => {
             let problem = if is_payload { download::shared(fault) } else { Problem::from(fault) };
+            let body = body::Body::new(request.extract::<actix_web::web::Payload>().await?, Patience::default());
+            request.conn_data::<body::GivenUp>().inspect(|given_up| given_up.hold(body));
             return Ok(request.error_response(problem));
         }
     };
@@ -336,11 +338,16 @@ pub async fn admit(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::R
     Ok(answer)
 }
 
-/// Checks the rights of a request, and notes for the routes which key it names.
+/// Checks the rights of a request, and notes for the routes which key or blob it names.
 async fn examine(request: &HttpRequest) -> Result<auth::Reach, errors::Fault> {
     let Some(context) = request.app_data::<Data<Context>>() else { return Ok(auth::Reach::Public) };
     let key = KeyPath::of(request, context).await?;
-    let reach = auth::admit(request, context, key.as_ref()).await?;
+    // This is the path as the router sees it: `/%62lobs` is `/blobs`.
+    let blob = links::blob_in(request.match_info().as_str())?;
+    let reach = auth::admit(request, context, key.as_ref(), blob).await?;
+    if let Some(blob) = blob {
+        request.extensions_mut().insert(blob);
+    }
     if let Some(key) = key {
         request.extensions_mut().insert(key);
     }

@@ -27,6 +27,7 @@ use actix_web::http::Method;
 use actix_web::http::header;
 use actix_web::web::Data;
 use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
+use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::grant::{Grant, Invalid, Right};
 use gossip_cdn_shell::problem::Problem;
 
@@ -133,8 +134,9 @@ pub(super) fn grant_of(request: &HttpRequest) -> Option<Grant> {
     if let Some(Pass::Granted { grant, .. }) = request.extensions().get() { Some(*grant) } else { None }
 }
 
-/// Checks the credentials of a request, and refuses a read that the client may not do. `key` is the key that it names.
-pub(super) async fn admit(request: &HttpRequest, context: &Context, key: Option<&KeyPath>) -> Result<Reach, Fault> {
+/// Checks the credentials of a request, and refuses a read that the client may not do. `key` and `blob` are what
+/// its path names.
+pub(super) async fn admit(request: &HttpRequest, context: &Context, key: Option<&KeyPath>, blob: Option<BlobId>) -> Result<Reach, Fault> {
     let (settings, reads) = (&context.settings, [Method::GET, Method::HEAD].contains(request.method()));
     if let Some(key) = key {
         identify(request, context).await?;
@@ -142,10 +144,10 @@ pub(super) async fn admit(request: &HttpRequest, context: &Context, key: Option<
     }
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
     let path = request.match_info().as_str();
-    let (linked, object) = (links::opened_blob(path).filter(|_| reads), links::object_in(path));
+    let (linked, object) = (blob.filter(|_| reads && links::is_opened_by_link(path)), blob.filter(|blob| blob.is_of_key()));
     if let Some(blob) = linked.filter(|_| settings.closed) {
         if let Some(share) = share_of(request)? {
-            credentials::check_share(context, blob.parse()?, share).await?.map_err(Denial::Link)?;
+            credentials::check_share(context, blob, share).await?.map_err(Denial::Link)?;
             return object.map_or(Ok(()), |blob| may_share(context, blob)).map(|()| Reach::Shared);
         }
         if object.is_none() && settings.audience != Audience::Private {

@@ -1,6 +1,6 @@
 //! Deleting writes a tombstone over everything this node has seen of the blob.
 
-use actix_web::web::{Data, Path};
+use actix_web::web::{Data, Path, ReqData};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_shell::problem::Problem;
@@ -22,10 +22,10 @@ use super::{Context, upload};
 pub(super) async fn delete(
     _may: MayDelete,
     request: HttpRequest,
-    id: Path<String>,
+    blob: ReqData<BlobId>,
     context: Data<Context>,
 ) -> Result<HttpResponse, Problem> {
-    remove(&request, &context, &id, None).await
+    remove(&request, &context, *blob, None).await
 }
 
 /// Deletes a blob by its link that ends in the file's name.
@@ -38,14 +38,14 @@ pub(super) async fn delete(
 pub(super) async fn delete_named(
     _may: MayDelete,
     request: HttpRequest,
+    blob: ReqData<BlobId>,
     path: Path<(String, String)>,
     context: Data<Context>,
 ) -> Result<HttpResponse, Problem> {
-    remove(&request, &context, &path.0, Some(&path.1)).await
+    remove(&request, &context, *blob, Some(&path.1)).await
 }
 
-pub(super) async fn remove(request: &HttpRequest, context: &Context, id: &str, name: Option<&str>) -> Result<HttpResponse, Problem> {
-    let blob = id.parse::<BlobId>().map_err(Fault::from)?;
+pub(super) async fn remove(request: &HttpRequest, context: &Context, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Problem> {
     let record = context.blobs.record(blob).await.map_err(Fault::from)?;
     let payload = record.as_ref().and_then(|record| record.winner()?.content.payload());
     if payload.zip(name).is_some_and(|(payload, name)| payload.file_name.as_deref() != Some(name)) {

@@ -15,7 +15,7 @@ use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
-use actix_web::web::{Bytes, Data, Path, Query};
+use actix_web::web::{Bytes, Data, Path, Query, ReqData};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
 use futures_util::StreamExt as _;
 use futures_util::stream;
@@ -73,11 +73,11 @@ pub(super) struct DownloadQuery {
 #[route("/blobs/{id}", method = "GET", method = "HEAD")]
 pub(super) async fn download(
     request: HttpRequest,
-    id: Path<String>,
+    blob: ReqData<BlobId>,
     query: Query<DownloadQuery>,
     context: Data<Context>,
 ) -> Result<HttpResponse, Problem> {
-    serve(&request, &context, guid(&id)?, None, &query, Stage::Blob).await.map_err(shared)
+    serve(&request, &context, *blob, None, &query, Stage::Blob).await.map_err(shared)
 }
 
 /// Downloads the payload of a blob by the link that ends in its file's name.
@@ -87,15 +87,12 @@ pub(super) async fn download(
 #[route("/blobs/{id}/{name}", method = "GET", method = "HEAD", guard = "names_a_file")]
 pub(super) async fn download_named(
     request: HttpRequest,
+    blob: ReqData<BlobId>,
     path: Path<(String, String)>,
     query: Query<DownloadQuery>,
     context: Data<Context>,
 ) -> Result<HttpResponse, Problem> {
-    serve(&request, &context, guid(&path.0)?, Some(&path.1), &query, Stage::Blob).await.map_err(shared)
-}
-
-fn guid(id: &str) -> Result<BlobId, Problem> {
-    id.parse().map_err(|name| shared(Fault::BadName(name)))
+    serve(&request, &context, *blob, Some(&path.1), &query, Stage::Blob).await.map_err(shared)
 }
 
 /// Keeps `/blobs/{id}/versions` and the like for their own routes.
@@ -110,8 +107,8 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
     responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
         (status = 404, description = "Unknown, or its link does not end in a name", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/")]
-pub(super) async fn index(id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let blob = id.parse::<BlobId>().map_err(Fault::from)?;
+pub(super) async fn index(blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let blob = blob.into_inner();
     let record = context.blobs.record(blob).await.map_err(Fault::from)?;
     let name = record.as_ref().and_then(|record| record.winner()?.content.payload()?.file_name.as_deref());
     let name = name.ok_or(Fault::Unknown)?;

@@ -1,6 +1,6 @@
 //! The holders of a blob's payload, and the blob's link as a QR code.
 
-use actix_web::web::{Data, Path};
+use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_shell::problem::Problem;
@@ -47,8 +47,8 @@ struct Holder {
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/holders")]
-pub(super) async fn holders(_may: MayRead, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let blob = live(&context, &id).await?;
+pub(super) async fn holders(_may: MayRead, blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let blob = live(&context, *blob).await?;
     let found = context.driver.holders(blob).await.map_err(Fault::from)?.ok_or(Fault::Unknown)?;
     let copies = context.driver.look(|node, _| node.settings().copies.number()).await.map_err(Fault::from)?;
     let answer = HoldersShown {
@@ -68,8 +68,8 @@ pub(super) async fn holders(_may: MayRead, id: Path<String>, context: Data<Conte
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/qr")]
-pub(super) async fn qr(request: HttpRequest, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let blob = live(&context, &id).await?;
+pub(super) async fn qr(request: HttpRequest, blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let blob = live(&context, *blob).await?;
     let query = share_of(&request).map_err(Fault::from)?.map(|share| format!("?{share}")).unwrap_or_default();
     let code = QrCode::new(link(&origin_of(&request, &context.settings), blob, None) + &query).map_err(Problem::internal)?;
     let image = code.render::<svg::Color<'_>>().min_dimensions(256, 256).build();
@@ -82,8 +82,7 @@ pub(super) async fn qr(request: HttpRequest, id: Path<String>, context: Data<Con
 }
 
 /// The id of a blob, if it is live.
-async fn live(context: &Context, id: &str) -> Result<BlobId, Fault> {
-    let blob = id.parse::<BlobId>()?;
+async fn live(context: &Context, blob: BlobId) -> Result<BlobId, Fault> {
     let record = context.blobs.record(blob).await?.unwrap_or_default();
     let winner = record.winner().ok_or(Fault::Unknown)?;
     if winner.content.payload().is_some() { Ok(blob) } else { Err(Fault::Deleted(winner.id())) }

@@ -7,6 +7,7 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::header;
+use gossip_cdn_protocol::ids::BadName;
 use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_protocol::{BlobId, Payload};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -38,9 +39,10 @@ pub(super) fn link_of(origin: &str, blob: BlobId, payload: Option<&Payload>) -> 
     }
 }
 
-/// The GUID in a path below `/blobs/`, if it is that of a key.
-pub(super) fn object_in(path: &str) -> Option<BlobId> {
-    path.strip_prefix("/blobs/")?.split('/').next()?.parse().ok().filter(|blob: &BlobId| blob.is_of_key())
+/// The GUID in a path below `/blobs/`. The access check and the routes both use this result, so they cannot disagree.
+pub(super) fn blob_in(path: &str) -> Result<Option<BlobId>, BadName> {
+    let id = path.strip_prefix("/blobs/").and_then(|rest| rest.split('/').next());
+    id.filter(|id| !id.is_empty()).map(str::parse).transpose()
 }
 
 /// Whether a path is that of a payload, with or without a name.
@@ -49,11 +51,9 @@ pub(super) fn is_payload(path: &str) -> bool {
     rest.split_once('/').is_none_or(|(_, name)| !name.is_empty() && !BESIDE.contains(&name))
 }
 
-/// The id in a path that the link of a blob opens. That is all of the blob but its holders, which are members.
-pub(super) fn opened_blob(path: &str) -> Option<&str> {
-    let rest = path.strip_prefix("/blobs/")?;
-    let (id, name) = rest.split_once('/').unwrap_or((rest, ""));
-    (name != "holders").then_some(id)
+/// Whether the link of a blob opens this path of it. It opens all but the list of holders, which names members.
+pub(super) fn is_opened_by_link(path: &str) -> bool {
+    path.splitn(4, '/').nth(3) != Some("holders")
 }
 
 /// The base URL of links: the public one if the operator set it, else the one that the client uses, else the node's own

@@ -109,7 +109,7 @@ pub(super) async fn delete_object(
     if path.key.is_empty() {
         return Err(Fault::Bad("no-key", format!("This path has no key. DELETE /-/buckets/{} removes the bucket.", path.bucket)).into());
     }
-    let answer = super::delete::remove(&request, &context, &own(&context, &path)?.to_string(), None).await;
+    let answer = super::delete::remove(&request, &context, own(&context, &path)?, None).await;
     answer.map_err(|problem| if problem.kind() == "unknown-blob" { Fault::UnknownKey.into() } else { problem })
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix_multipart::{Field, Multipart};
 use actix_web::http::header::{self, ContentDisposition, HeaderMap};
-use actix_web::web::{Data, Path, Payload, Query};
+use actix_web::web::{Data, Path, Payload, Query, ReqData};
 use actix_web::{HttpRequest, HttpResponse, post, put};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -146,16 +146,15 @@ pub(super) async fn post(
 pub(super) async fn put(
     _may: MayWrite,
     request: HttpRequest,
-    id: Path<String>,
+    blob: ReqData<BlobId>,
     query: Query<UploadQuery>,
     payload: Payload,
     context: Data<Context>,
 ) -> HttpResponse {
     let body = Body::new(payload, context.settings.patience);
-    let answer = match (id.parse::<BlobId>(), &query.from_version) {
-        (Err(name), _) => Err(name.into()),
-        (Ok(blob), Some(version)) => restore(&request, &context, &query, body.clone(), blob, version).await,
-        (Ok(blob), None) => raw(&request, &context, &query, body.clone(), Target { blob: Some(blob), name: None, object: None }).await,
+    let answer = match &query.from_version {
+        Some(version) => restore(&request, &context, &query, body.clone(), *blob, version).await,
+        None => raw(&request, &context, &query, body.clone(), Target { blob: Some(*blob), name: None, object: None }).await,
     };
     answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
 }
@@ -170,18 +169,15 @@ pub(super) async fn put(
 pub(super) async fn replace_named(
     _may: MayWrite,
     request: HttpRequest,
+    blob: ReqData<BlobId>,
     path: Path<(String, String)>,
     query: Query<UploadQuery>,
     payload: Payload,
     context: Data<Context>,
 ) -> HttpResponse {
-    let (id, name) = path.into_inner();
+    let target = Target { blob: Some(*blob), name: Some(path.into_inner().1), object: None };
     let body = Body::new(payload, context.settings.patience);
-    let answer = match id.parse::<BlobId>() {
-        Err(name) => Err(name.into()),
-        Ok(blob) => raw(&request, &context, &query, body.clone(), Target { blob: Some(blob), name: Some(name), object: None }).await,
-    };
-    answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+    raw(&request, &context, &query, body.clone(), target).await.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
 }
 
 /// The answers to an upload of new blobs, for the OpenAPI description.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use actix_web::web::{Data, Path};
+use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::{BlobId, Record, Version, WallTime};
 use gossip_cdn_shell::problem::Problem;
@@ -71,8 +71,8 @@ struct LiveVersion {
     responses((status = 200, description = "The live versions, the winner first", body = Versions),
         (status = 404, description = "Unknown", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/versions")]
-pub(super) async fn versions(request: HttpRequest, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let blob = id.parse::<BlobId>().map_err(Fault::from)?;
+pub(super) async fn versions(request: HttpRequest, blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+    let blob = blob.into_inner();
     let record = context.blobs.record(blob).await.map_err(Fault::from)?.unwrap_or_default();
     let winner = record.winner().ok_or(Fault::Unknown)?;
     let named = winner.content.payload().filter(|_| !is_foreign_object(&context, blob));

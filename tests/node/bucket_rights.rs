@@ -44,6 +44,24 @@ fn a_stranger_learns_nothing_of_a_bucket_until_it_is_public() {
 }
 
 #[test]
+fn a_guid_that_does_not_parse_is_refused_at_every_route() {
+    let node = Node::start(&["--closed"]);
+    node.put("/files/a", b"secret");
+    let id = BlobId::of_key(OwnerId::FOUNDER, "files", "a").to_string();
+    let writer = token(&node, &["--may", "write,delete"]);
+    // Decoding these twice would give the GUID.
+    for escaped in [format!("{}%%33%30", id.strip_suffix('0').unwrap()), id.replace('-', "%252D"), id.replace('-', "%%32D")] {
+        for path in paths_of(&escaped) {
+            node.get_with(&path, &[ELSEWHERE]).problem(400);
+            for method in ["PUT", "DELETE"] {
+                ask(&node, &writer, method, &path).problem(400);
+            }
+        }
+    }
+    assert_eq!(node.get("/files/a").text(), "secret");
+}
+
+#[test]
 fn shared_caches_and_other_origins_get_nothing_private() {
     let node = Node::start(&["--closed"]);
     node.put_with("/files/a", &[("cache-control", "public, max-age=60")], b"x");

@@ -45,7 +45,7 @@ async fn answer(request: &HttpRequest, context: &Data<Context>, bucket: &str) ->
         return page::ASSETS.answer(request, name);
     }
     let path = KeyPath::new(context.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
-    let reach = auth::admit(request, context, Some(&path)).await?;
+    let reach = auth::admit(request, context, Some(&path), None).await?;
     let answer = super::answer(request, context, &path, Stage::Site).await;
     let mut answer = answer.map_err(download::shared).unwrap_or_else(HttpResponse::from_error);
     reach.confine(answer.headers_mut());
