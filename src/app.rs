@@ -15,7 +15,7 @@ mod vault;
 use std::future::Future;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -28,6 +28,7 @@ use actix_web::web::{self, Data};
 use futures_util::future::join_all;
 use gossip_cdn_protocol::admission::{Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
+use gossip_cdn_shell::admin_token::AdminToken;
 use gossip_cdn_shell::certificate::Certificate;
 use gossip_cdn_shell::events::Streams;
 use gossip_cdn_shell::guard::{Guards, Hosts, Origins};
@@ -284,12 +285,25 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
-    let (server, streams) = serve(&config, (listener, certificate, renewed), &advertised, (&store, scrub), &handle, &tasks, health)?;
+    let settings = config.http_settings(&advertised, store.identity().papers.is_some(), admin_token(&dir, address)?);
+    let (server, streams) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
     if let Some(renewer) = renewer {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
     }
     tracing::info!(node = %id, %address, %advertised, open_files, "serving");
     Ok(RunningNode { id, address, server, streams, driver: handle, ended, tasks, arbiters, store, writer })
+}
+
+/// Makes this start's admin token. A node whose disk is full starts without the file, because it can still serve reads.
+fn admin_token(dir: &Path, address: SocketAddr) -> std::io::Result<AdminToken> {
+    let token = AdminToken::new(dir, address)?;
+    match token.write() {
+        Ok(()) => tracing::info!(file = %token.file().display(), "wrote the admin token"),
+        Err(error) => {
+            tracing::warn!(file = %token.file().display(), "cannot write the admin token: {error}; fix the disk and restart the node")
+        }
+    }
+    Ok(token)
 }
 
 fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> Result<Lan, StartError> {
@@ -406,7 +420,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
 fn serve(
     config: &NodeConfig,
     (listener, certificate, renewed): (TcpListener, Option<Certificate>, Option<Renewed>),
-    advertised: &str,
+    settings: http::Settings,
     (store, scrub): (&Store, Scrub),
     driver: &Handle,
     tasks: &TaskTracker,
@@ -414,7 +428,7 @@ fn serve(
 ) -> Result<(ServerHandle, Streams), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
-    let settings = config.http_settings(advertised, store.identity().papers.is_some());
+    let advertised = settings.address.clone();
     let mut context = http::Context::new(store.clone(), driver.clone(), settings, tasks.clone(), wall);
     context.scrub = scrub;
     let completions = Data::new(s3::Completions::new(tasks.clone()));
@@ -424,7 +438,7 @@ fn serve(
     let public = http::configure(context);
     let public_host = config.public_url.as_deref().and_then(host_of);
     let certified_host = config.acme.as_ref().map(|acme| acme.name.clone());
-    let hosts = Hosts::new(config.hosts.iter().cloned().chain(host_of(advertised)).chain(public_host).chain(certified_host));
+    let hosts = Hosts::new(config.hosts.iter().cloned().chain(host_of(&advertised)).chain(public_host).chain(certified_host));
     let origins = Origins::new(config.allow_origin.iter().chain(&config.public_url).cloned());
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
@@ -532,7 +546,7 @@ mod tests {
         awc::Client::new().get(url).send().await.unwrap().status().as_u16()
     }
 
-    async fn node(dir: &std::path::Path) -> RunningNode {
+    async fn node(dir: &Path) -> RunningNode {
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
         let config = NodeConfig { listen, data: Some(dir.to_owned()), bootstrap: vec![], workers: Some(1), ..NodeConfig::default() };
         start(config).await.unwrap()

@@ -173,7 +173,7 @@ struct Connection {
     /// Base URL of the node to ask
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE", default_value = "http://127.0.0.1:7701")]
     node: NodeUrl,
-    /// Token for that node: one that `gossip-cdn token` printed, or the text in the file of its --write-token
+    /// Token for that node: one that `gossip-cdn token` printed, or the content of its admin-token or --write-token file
     #[arg(long, value_name = "TOKEN", env = "GOSSIP_CDN_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }
@@ -268,6 +268,11 @@ pub async fn run(command: ClientCommand) -> i32 {
 impl Connection {
     fn client(self) -> Client {
         Client::new(self.node, self.token)
+    }
+
+    /// A client for a command that needs the admin right.
+    async fn admin(self) -> Client {
+        self.client().with_admin_token().await
     }
 }
 

@@ -26,6 +26,7 @@ use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::object;
 use gossip_cdn_protocol::placement::layout::{CopyCount, MAX_ZONE, PlacementConfig};
+use gossip_cdn_shell::admin_token::AdminToken;
 use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
@@ -321,12 +322,13 @@ impl NodeConfig {
 
     /// The settings of the public routes. `advertised` is the base URL under which other nodes reach this one; `closed`: it
     /// belongs to a closed network.
-    pub fn http_settings(&self, advertised: &str, closed: bool) -> http::Settings {
+    pub fn http_settings(&self, advertised: &str, closed: bool, admin_token: AdminToken) -> http::Settings {
         http::Settings {
             address: advertised.into(),
             public_url: self.public_url.clone(),
             cluster: self.cluster.clone(),
             limits: crate::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
+            admin_token,
             write_token: self.write_token.as_ref().map(|token| token.reveal().into()),
             closed,
             audience: self.audience,

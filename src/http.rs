@@ -18,6 +18,7 @@
 //! | [`auth`], [`errors`] | who may do what; what clients get if something fails |
 
 mod accept;
+mod admin_token;
 pub(crate) mod auth;
 pub(crate) mod body;
 mod buckets;
@@ -65,6 +66,7 @@ use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
 use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_protocol::WallTime;
+use gossip_cdn_shell::admin_token::AdminToken;
 use gossip_cdn_shell::events::Streams;
 use gossip_cdn_shell::problem::Problem;
 use gossip_cdn_shell::stream::Stream;
@@ -108,6 +110,8 @@ pub struct Settings {
     pub cluster: String,
     /// Limits of uploads.
     pub limits: Limits,
+    /// The token in the data folder, which has all rights.
+    pub admin_token: AdminToken,
     /// A token with all rights. In an open network without one, anybody may write.
     pub write_token: Option<String>,
     /// An access key and its secret, with all rights at the S3 API.
@@ -246,6 +250,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(invitations::expel);
     routes.add(invitations::expel_owner);
     routes.add(invitations::back_up);
+    routes.add(admin_token::locate);
     routes.add(tokens::issue);
     routes.add(tokens::list_tokens);
     routes.add(tokens::revoke);

@@ -1,6 +1,7 @@
 //! How people name nodes and blobs on the command line.
 
 use std::fmt;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::str::FromStr;
 
 use gossip_cdn_protocol::member::is_base_url;
@@ -11,6 +12,15 @@ use crate::http::keys;
 /// The base URL of a node, without a slash at its end.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct NodeUrl(String);
+
+impl NodeUrl {
+    /// The socket addresses that its host and port resolve to.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let (scheme, authority) = self.0.split_once("://").unwrap_or_default();
+        let default_port = if scheme == "https" { 443 } else { 80 };
+        authority.to_socket_addrs().or_else(|_| format!("{authority}:{default_port}").to_socket_addrs()).into_iter().flatten()
+    }
+}
 
 impl fmt::Display for NodeUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -7,6 +7,7 @@
 //! 3. Redirects are not followed: nodes send them only for folders, and an upload could not be repeated.
 //! 4. The token goes to the node named with `--node`, never to another host.
 
+use std::path::Path;
 use std::time::Duration;
 
 use awc::error::SendRequestError;
@@ -14,6 +15,7 @@ use awc::http::{Method, StatusCode, header};
 use awc::{ClientRequest, ClientResponse, SendClientRequest};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use gossip_cdn_shell::admin_token::AdminToken;
 use gossip_cdn_shell::tls;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -59,6 +61,19 @@ impl Client {
             .add_default_header((header::USER_AGENT, concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"))))
             .finish();
         Self { http, node, token, share: None, patience: HEAD }
+    }
+
+    /// Adds the admin token from the node's data folder, if no token was given and this user can read it. Otherwise the
+    /// client stays as it is, and the node's refusal says what to do.
+    pub(crate) async fn with_admin_token(self) -> Self {
+        let found = async {
+            let located: Value = self.token.is_none().then(|| self.json("/-/admin-token"))?.await.ok()?;
+            let token = AdminToken::read(Path::new(located["file"].as_str()?))?;
+            // Connect to the address that was checked: the name may resolve to others too.
+            let address = self.node.addresses().find(|address| token.is_for(*address))?;
+            Some(Self::new(format!("http://{address}").parse().ok()?, Some(token.reveal().to_owned())))
+        };
+        found.await.unwrap_or(self)
     }
 
     /// A client of that node. If it is another one, it gets no token.

@@ -184,7 +184,7 @@ fn show(screen: &Screen, message: &Value, json: bool) -> Result<(), CommandFault
 }
 
 pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {
-    let client = arguments.connection.client();
+    let client = arguments.connection.admin().await;
     let mut attempts = 0..MEETING;
     loop {
         let adopted = client.success(client.write(Method::PUT, &format!("/messages/history/{}", arguments.history)).send()).await;

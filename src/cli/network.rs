@@ -119,7 +119,7 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
 }
 
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
-    delete(screen, &arguments.connection.client(), "/members", arguments.members.iter()).await
+    delete(screen, &arguments.connection.admin().await, "/members", arguments.members.iter()).await
 }
 
 fn rows(found: &Value) -> String {

@@ -85,7 +85,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
-    let answer = post(&connection.client(), &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    let answer = post(&connection.admin().await, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
     screen.note(&format!(
         "Run this on {place} before {}, with --listen and --data. A node that has joined stays a member until you expel it. Anybody \
@@ -96,7 +96,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
 }
 
 pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
-    let client = arguments.connection.client();
+    let client = arguments.connection.admin().await;
     for expelled in &arguments.expelled {
         let (path, done) = match expelled {
             Expelled::Node(id) => (
@@ -126,7 +126,7 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
 
 pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
     let KeyCommand::Backup(connection) = arguments.command;
-    screen.line(&text_of(&post(&connection.client(), "/key/backup").await?, "key"))?;
+    screen.line(&text_of(&post(&connection.admin().await, "/key/backup").await?, "key"))?;
     screen.note(
         "Keep this line secret, away from this machine. It never ends. A node that starts with `--join FILE` and this line in the file \
          can invite and expel as you do. The line names the present members, so make it anew when they change.",

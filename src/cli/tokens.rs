@@ -80,7 +80,7 @@ pub(crate) async fn issue(screen: &Screen, arguments: TokenArgs) -> Outcome {
         ("name", name),
         ("s3", Some(s3.to_string())),
     ];
-    let answer = post(&connection.client(), &with_query("/tokens", &query)).await?;
+    let answer = post(&connection.admin().await, &with_query("/tokens", &query)).await?;
     let [id, secret, until] = ["id", "secret", "until"].map(|field| text_of(&answer, field));
     let (printed, usage) = match s3 {
         true => (
@@ -97,7 +97,7 @@ pub(crate) async fn issue(screen: &Screen, arguments: TokenArgs) -> Outcome {
 }
 
 pub(crate) async fn list(screen: &Screen, arguments: TokensArgs) -> Outcome {
-    let found: Value = arguments.connection.client().json("/tokens").await?;
+    let found: Value = arguments.connection.admin().await.json("/tokens").await?;
     let mut rows = vec![["ID", "NAME", "KIND", "MAY", "UNTIL", "STATE", "USED"].map(String::from).to_vec()];
     rows.extend(entries(&found, "tokens").map(|token| {
         let used = token["used"].as_u64().zip(token["bytes"].as_u64()).map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
@@ -109,7 +109,7 @@ pub(crate) async fn list(screen: &Screen, arguments: TokensArgs) -> Outcome {
 }
 
 pub(crate) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
-    delete(screen, &arguments.connection.client(), "/tokens", arguments.ids.iter()).await
+    delete(screen, &arguments.connection.admin().await, "/tokens", arguments.ids.iter()).await
 }
 
 pub(crate) async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {

@@ -3,7 +3,8 @@
 //! 1. In an open network everybody reads. Everybody does the rest too, unless the node has a write token.
 //! 2. In a closed network, the link of a blob opens it. At a private node only a shared link does.
 //! 3. Everything else there needs a right. The write token has all rights; a token or a key pair has those of its grant.
-//! 4. If the node has no write token, a client on its machine that shows nothing has all rights.
+//! 4. If the node has no write token, a client on its machine that shows nothing may read, write and delete.
+//!    The admin right always needs a credential, such as the admin token in the data folder.
 //! 5. Members read the status, and nothing else that needs a right.
 //! 6. A node with its owner's key takes the admin right only from tokens that it signed itself. Otherwise every other
 //!    node of that owner could issue itself a token and fetch the key.
@@ -39,14 +40,14 @@ pub(super) use self::reach::Reach;
 pub(crate) use self::signer::Signer;
 pub use self::signer::{ACCESS_KEY, NO_SECRET};
 pub(super) use self::watched::Watched;
-pub(super) use self::way::FromHere;
+pub(super) use self::way::{FromHere, looks_local};
 use super::errors::Fault;
 use super::keys::KeyPath;
 use super::{Audience, Context, Settings, links};
 use crate::gossip;
 
 /// What everybody may get of a closed network, beside blobs: the page without anything in it, and whether the node works.
-const OPEN: [&str; 4] = ["/", "/healthz", "/openapi.json", "/readyz"];
+const OPEN: [&str; 5] = ["/", "/-/admin-token", "/healthz", "/openapi.json", "/readyz"];
 
 /// Why a client may not do something.
 #[derive(Debug, Clone, Copy)]
@@ -112,7 +113,7 @@ extractor!(MayAdmin, Admin);
 pub(crate) fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), Denial> {
     let is_guarded = settings.write_token.is_some();
     if !settings.closed {
-        let has_token = || Credentials::of(request.headers()).is_some_and(|shown| shown.are(settings.write_token.as_deref()));
+        let has_token = || Credentials::of(request.headers()).is_some_and(|shown| shown.are_root(settings));
         let is_signed = || matches!(request.extensions().get(), Some(Pass::WriteToken));
         let wrong = request.headers().contains_key(header::AUTHORIZATION);
         return if right == Right::Read || !is_guarded || has_token() || is_signed() { Ok(()) } else { Err(Denial::WriteToken { wrong }) };
@@ -124,7 +125,7 @@ pub(crate) fn may(request: &HttpRequest, settings: &Settings, right: Right) -> R
         Some(Pass::Granted { admin_elsewhere: true, .. }) if right == Right::Admin => Err(Denial::AdminElsewhere),
         Some(Pass::Granted { grant, .. }) => grant.rights.allow(right).then_some(()).ok_or(Denial::Lacks(right)),
         Some(Pass::Denied(denial)) => Err(*denial),
-        None if !is_guarded && way::is_here(request, settings) => Ok(()),
+        None if right != Right::Admin && !is_guarded && settings.public_url.is_none() && looks_local(request) => Ok(()),
         None => Err(Denial::NoToken(right)),
     }
 }

@@ -5,8 +5,8 @@ use std::io;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_protocol::grant::Invalid;
 use gossip_cdn_protocol::grant::ledger::{LedgerFault, MAX_COUNTING, MAX_CURRENT};
+use gossip_cdn_protocol::grant::{Invalid, Right};
 use gossip_cdn_protocol::history::message::{MAX_BODY, MessageId};
 use gossip_cdn_protocol::ids::BadName;
 use gossip_cdn_protocol::io::{AdoptFault, ForgetFault, SayFault, WriteFault};
@@ -354,10 +354,15 @@ fn of_denial(denial: Denial) -> Problem {
         Denial::WriteToken { wrong: false } => {
             unauthorised("token", "This request needs the node's write token: Authorization: Bearer <token>.")
         }
+        Denial::NoToken(Right::Admin) => unauthorised(
+            "token",
+            "This request needs the admin right. Run the command on the node's machine as the user that runs the node, or send the \
+             token in the file admin-token of the node's data folder.",
+        ),
         Denial::NoToken(right) => {
             let detail = format!(
-                "This request needs a token with the {} right: Authorization: Bearer <token>. The operator makes one with `gossip-cdn \
-                 token`: with the node's --write-token, or on its machine if it has neither that nor a --public-url.",
+                "This request needs a token with the {} right: Authorization: Bearer <token>. The operator creates one with `gossip-cdn \
+                 token` on the node's machine.",
                 right.name()
             );
             unauthorised("token", &detail)

@@ -5,6 +5,7 @@
 //! | [`problem`] | every error as `application/problem+json` |
 //! | [`request`] | request ids, the line in the log, `HEAD` for routes that know only `GET` |
 //! | [`guard`] | which hosts and origins may call us from a browser |
+//! | [`admin_token`] | the credential in a node's data folder |
 //! | [`service`] | `/healthz`, `/readyz`, `/openapi.json` |
 //! | [`page`], [`assets`] | the frame of a page, what it may do, and its files |
 //! | [`events`] | live changes, as server-sent events |
@@ -36,6 +37,7 @@
 //!
 //! The shell does not know blobs and messages, and of members it knows only what the map shows.
 
+pub mod admin_token;
 pub mod assets;
 pub mod certificate;
 pub mod clock;

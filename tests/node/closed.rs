@@ -62,7 +62,8 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
         say(kind, body).problem(403);
     }
     let address = json!({"address": founder.server.url}).to_string();
-    let refused = late.post_with("/members", &[("content-type", "application/json")], address.as_bytes());
+    let bearer = format!("Bearer {}", late.admin_token());
+    let refused = late.post_with("/members", &[("content-type", "application/json"), ("authorization", &bearer)], address.as_bytes());
     assert!(refused.problem(409).contains("used already"));
     assert_eq!((alive(&founder), alive(&member), alive(&late)), (2, 2, 1));
 }
@@ -118,13 +119,11 @@ fn an_expelled_node_is_out_for_good() {
 }
 
 #[test]
-fn only_the_founder_invites_and_only_for_people_on_its_machine_or_with_its_token() {
+fn only_a_closed_network_has_invitations_and_they_are_for_at_least_one_node() {
     let (founder, open) = (Node::start(&["--closed"]), Node::alone());
-    let invite = |node: &Node, headers: &[(&str, &str)]| node.post_with("/invitations", headers, b"");
-    assert_eq!(invite(&founder, &[]).status, 201);
-    assert!(invite(&founder, &[ELSEWHERE]).problem(401).contains("--write-token"));
-    assert!(invite(&open, &[]).problem(409).contains("--closed"));
-    assert!(founder.post_with("/invitations?nodes=0", &[], b"").problem(400).contains("nodes"));
+    assert_eq!(founder.as_admin("POST", "/invitations").status, 201);
+    assert!(open.as_admin("POST", "/invitations").problem(409).contains("--closed"));
+    assert!(founder.as_admin("POST", "/invitations?nodes=0").problem(400).contains("nodes"));
 }
 
 /// A proxy on the node's machine adds this for a client that is not there.

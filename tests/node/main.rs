@@ -7,6 +7,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test measures time and makes threads of its own")]
 
 mod acme;
+mod admin_token;
 mod bad_input;
 mod bucket_rights;
 mod cli;

@@ -6,7 +6,7 @@ use crate::expected::GUID;
 use gossip_cdn_cluster::{Answer, Node, send};
 
 /// The public routes of http.md that are implemented.
-const ROUTES: [(&str, &str); 56] = [
+const ROUTES: [(&str, &str); 57] = [
     ("delete", "/-/buckets/{bucket}"),
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
@@ -14,6 +14,7 @@ const ROUTES: [(&str, &str); 56] = [
     ("delete", "/tokens/{id}"),
     ("delete", "/{bucket}/{key}"),
     ("get", "/"),
+    ("get", "/-/admin-token"),
     ("get", "/-/assets/{name}"),
     ("get", "/-/buckets"),
     ("get", "/-/buckets/{bucket}"),

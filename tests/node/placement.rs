@@ -85,7 +85,7 @@ fn a_guest_publishes_no_more_than_it_gives_and_changes_no_setting() {
     assert!(ada.put("/b", &noise(3000, 3)).problem(507).contains("12000 bytes"));
     ada.delete(&first);
     ada.upload("b", &noise(3000, 3));
-    assert!(ada.post_with("/-/placement?copies=1", &[], b"").problem(403).contains("founder"));
+    assert!(ada.as_admin("POST", "/-/placement?copies=1").problem(403).contains("founder"));
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn every_route_needs_its_right() {
     for (path, item) in node.get("/openapi.json").json()["paths"].as_object().unwrap() {
         for method in ["GET", "PUT", "POST", "DELETE"].into_iter().filter(|method| item.get(method.to_lowercase()).is_some()) {
             let needed = match (method, path.as_str()) {
-                ("GET", "/" | "/-/assets/{name}" | "/healthz" | "/readyz" | "/openapi.json") => continue,
+                ("GET", "/" | "/-/admin-token" | "/-/assets/{name}" | "/healthz" | "/readyz" | "/openapi.json") => continue,
                 ("GET", "/tokens") | ("PUT", "/messages/history/{id}") => "admin",
                 ("GET", _) | ("POST", "/shares") => "read",
                 ("PUT", _) | ("POST", "/blobs" | "/messages") => "write",
@@ -179,7 +179,7 @@ fn a_token_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_togethe
     assert_eq!(statuses.iter().filter(|status| **status == 201).count(), 3, "{statuses:?}");
     first.server.kill();
     first.restart();
-    eventually("the other node knows", || second.get("/tokens").json()["tokens"][0]["used"] == 50);
+    eventually("the other node knows", || second.as_admin("GET", "/tokens").json()["tokens"][0]["used"] == 50);
     let chunked = curl(&["--oauth2-bearer", &token, "-H", "Transfer-Encoding: chunked", "-d", "123456", &second.url("/blobs")]);
     for said in
         [ask(&first, &token, "PUT", "/a.txt").problem(403), ask(&second, &token, "POST", "/messages").problem(403), form(&second), chunked]
@@ -196,7 +196,7 @@ fn an_expulsion_ends_all_key_pairs_and_what_that_node_has_signed() {
     let old = pair(&founder);
     eventually("another node takes the pair", || upload(&old).starts_with("http"));
     assert!(upload(&format!("{old}x")).contains("no such access key"));
-    assert!(!kept.get("/tokens").text().contains(old.split_once(':').unwrap().1));
+    assert!(!kept.as_admin("GET", "/tokens").text().contains(old.split_once(':').unwrap().1));
     let (of_founder, of_out, link) = (token(&founder, &[]), token(&out, &[]), share(&out, &out.upload("a.txt", b"a"), &[]));
     assert_eq!(ask(&kept, &of_out, "GET", "/blobs").status, 200);
     run(&founder, &["expel", out.id()]);
@@ -272,7 +272,7 @@ fn the_write_token_has_all_rights_and_guards_open_clients() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "secret").unwrap();
     let node = Node::start(&["--closed", "--open-clients", "--write-token", file.path().to_str().unwrap()]);
-    assert!(failure(&node, &["token"]).contains("admin right"));
+    assert!(node.post_with("/tokens", &[], b"").problem(401).contains("admin right"));
     assert_eq!((node.get("/blobs").status, node.put("/a.txt", b"a").status), (200, 401));
     assert_eq!(ask(&node, &token(&node, &["--token", "secret"]), "PUT", "/a.txt").status, 201);
 }
@@ -358,7 +358,7 @@ fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_
     let mut ledger = call(&own, "grants", &nothing);
     ledger["entries"][0]["revoked"] = json!(true);
     assert!(call(&guest, "grants", &nothing) == nothing && call(&guest, "grants", &ledger) == nothing);
-    assert_eq!(node.get("/tokens").json()["tokens"][0]["state"], "valid");
+    assert_eq!(node.as_admin("GET", "/tokens").json()["tokens"][0]["state"], "valid");
     let status = |path| send("GET", &format!("{guest}{path}"), &[ELSEWHERE], None).status;
     assert_eq!(["/status", "/blobs", "/members", "/tokens"].map(status), [200, 401, 401, 401]);
 }
@@ -390,7 +390,7 @@ fn no_other_node_issues_a_way_to_the_key_of_the_owner() {
         assert!(ask(&founder, &of_founder, "POST", path).status < 300);
     }
     assert_eq!((ask(&founder, &of_other, "PUT", "/a.txt").status, ask(&other, &of_founder, "POST", "/tokens").status), (201, 201));
-    let pair = founder.post_with("/tokens?may=admin&s3=true", &[], b"").json();
+    let pair = founder.as_admin("POST", "/tokens?may=admin&s3=true").json();
     let pair = ["id", "secret"].map(|field| pair[field].as_str().unwrap()).join(":");
     assert!(curl(&["-u", &pair, "-d", "", &founder.url("/key/backup")]).contains("made itself"));
 }

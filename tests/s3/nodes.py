@@ -87,7 +87,8 @@ class Node:
 
     def ask(self, method, path):
         """Calls the plain API as the operator."""
-        answer = send(method, self.url + path, headers={"Authorization": f"Bearer {TOKEN}", "Accept": "application/json"})
+        token = (self.data / "admin-token").read_text().strip()
+        answer = send(method, self.url + path, headers={"Authorization": f"Bearer {token}", "Accept": "application/json"})
         assert answer.status < 300, answer.data
         return json.loads(answer.data or "null")
 

@@ -17,7 +17,7 @@ use prometheus_client::metrics::counter::Counter;
 
 use super::{Denial, Pass};
 use crate::driver::Stopped;
-use crate::http::Context;
+use crate::http::{Context, Settings};
 
 /// Most signatures that a node remembers: about a megabyte. It then begins anew.
 const MAX_REMEMBERED: usize = 16_384;
@@ -41,8 +41,13 @@ impl<'a> Credentials<'a> {
         Some(Self::Pair(key.parse().ok()?, secret.to_owned()))
     }
 
-    /// Whether they are the write token.
-    pub(super) fn are(&self, write_token: Option<&str>) -> bool {
+    /// Whether they are the admin token or the write token.
+    pub(super) fn are_root(&self, settings: &Settings) -> bool {
+        self.are(Some(settings.admin_token.reveal())) || self.are(settings.write_token.as_deref())
+    }
+
+    /// Whether they are that token.
+    fn are(&self, write_token: Option<&str>) -> bool {
         matches!((self, write_token), (Self::Bearer(shown), Some(token)) if is_same(shown, token))
     }
 
@@ -51,7 +56,7 @@ impl<'a> Credentials<'a> {
         // No node signs a key pair, so its issuer proves nothing.
         let is_signed = matches!(self, Self::Bearer(_));
         let grant = match self {
-            _ if self.are(context.settings.write_token.as_deref()) => return Ok(Pass::WriteToken),
+            _ if self.are_root(&context.settings) => return Ok(Pass::WriteToken),
             Self::Bearer(text) => check_token(context, text).await?,
             Self::Pair(id, secret) => check_pair(context, id, secret).await?,
         };

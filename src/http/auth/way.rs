@@ -6,8 +6,8 @@ use actix_web::HttpRequest;
 use actix_web::http::header::{self, HeaderName};
 use gossip_cdn_shell::stream::Stream;
 
+use crate::http::Context;
 use crate::http::links::Encrypted;
-use crate::http::{Context, Settings};
 
 /// The client is on the machine of this node. Both ends of such a connection have the same address.
 #[derive(Debug, Clone, Copy)]
@@ -21,14 +21,14 @@ impl FromHere {
     }
 }
 
-/// Whether the client is on this machine, and no proxy there that passes on what others send. A proxy says so itself, or
-/// the operator has with `--public-url`.
-pub(super) fn is_here(request: &HttpRequest, settings: &Settings) -> bool {
+/// Whether the connection comes from this machine, and no header says that it comes through a proxy. This proves little,
+/// because many proxies add no such header.
+pub(in crate::http) fn looks_local(request: &HttpRequest) -> bool {
     let of_proxy = |name: &HeaderName| {
         [header::FORWARDED, header::VIA].contains(name)
             || ["x-forwarded-", "x-real-ip"].iter().any(|start| name.as_str().starts_with(start))
     };
-    request.conn_data::<FromHere>().is_some() && settings.public_url.is_none() && !request.headers().keys().any(of_proxy)
+    request.conn_data::<FromHere>().is_some() && !request.headers().keys().any(of_proxy)
 }
 
 /// Whether this node takes a token that came this way. Counts those that others could read, and warns of the first.

@@ -236,6 +236,21 @@ impl Node {
         send("POST", &self.url(path), headers, Some(body))
     }
 
+    /// The admin token in its data folder.
+    pub fn admin_token(&self) -> String {
+        std::fs::read_to_string(self.data.join("admin-token"))
+            .or_else(|_| std::fs::read_to_string(self.folder().join("admin-token")))
+            .unwrap()
+            .trim()
+            .to_owned()
+    }
+
+    /// Sends a request without a body, with the admin token.
+    pub fn as_admin(&self, method: &str, path: &str) -> Answer {
+        let body = matches!(method, "PUT" | "POST").then_some(&b""[..]);
+        send(method, &self.url(path), &[("authorization", &format!("Bearer {}", self.admin_token()))], body)
+    }
+
     /// Sends a DELETE.
     pub fn delete(&self, path: &str) -> Answer {
         send("DELETE", &self.url(path), &[], None)
@@ -253,7 +268,8 @@ impl Node {
     /// Makes this node and `other` known to each other.
     pub fn introduce(&self, other: &Self) {
         let body = serde_json::json!({"address": other.server.url}).to_string();
-        let answer = self.post_with("/members", &[("content-type", "application/json")], body.as_bytes());
+        let bearer = format!("Bearer {}", self.admin_token());
+        let answer = self.post_with("/members", &[("content-type", "application/json"), ("authorization", &bearer)], body.as_bytes());
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
 

@@ -1,0 +1,99 @@
+//! The admin token: the credential that a node writes into its data folder for its operator.
+//!
+//! A client's address proves nothing, because a proxy or tunnel on the node's machine makes every client look local.
+//! Being able to read the data folder does. Tor and Bitcoin Core call this cookie authentication.
+//!
+//! 1. Only the user that runs the node can read the file.
+//! 2. The token names the address on which its node listens, and the command line sends it only there. So another
+//!    server cannot get it by naming the file as its own.
+//! 3. The node makes a new token at each start. So a token is worthless to whoever takes the port of a stopped node.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use gossip_cdn_protocol::ContentHash;
+
+use crate::clock;
+
+/// The name of the file in the data folder.
+pub const FILE_NAME: &str = "admin-token";
+const PREFIX: &str = "gcdn-admin-";
+/// The most bytes that are read from a file that claims to hold a token.
+const MAX_LENGTH: u64 = 256;
+
+/// A token with all rights at one running node: `gcdn-admin-SECRET@ADDRESS`.
+#[derive(Clone)]
+pub struct AdminToken {
+    text: String,
+    address: SocketAddr,
+    file: PathBuf,
+}
+
+impl AdminToken {
+    /// Makes a token for the node that listens on `address` and keeps its data in `folder`.
+    pub fn new(folder: &Path, address: SocketAddr) -> io::Result<Self> {
+        let text = format!("{PREFIX}{}@{address}", ContentHash(clock::entropy()?));
+        Ok(Self { text, address, file: std::path::absolute(folder.join(FILE_NAME))? })
+    }
+
+    /// Writes the token into its file, replacing that of the last start.
+    pub fn write(&self) -> io::Result<()> {
+        // A file that exists may have other permissions, or be a link.
+        fs::remove_file(&self.file).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+        writeln!(File::options().write(true).create_new(true).mode(0o600).open(&self.file)?, "{}", self.text)
+    }
+
+    /// Reads a token. Returns `None` if the file cannot be read or holds something else.
+    pub fn read(file: &Path) -> Option<Self> {
+        let is_plausible = file.ends_with(FILE_NAME) && file.is_file();
+        let mut text = String::new();
+        is_plausible.then(|| File::open(file))?.ok()?.take(MAX_LENGTH).read_to_string(&mut text).ok()?;
+        let address = text.trim().strip_prefix(PREFIX)?.split_once('@')?.1.parse().ok()?;
+        Some(Self { text: text.trim().to_owned(), address, file: file.to_owned() })
+    }
+
+    /// Whether a connection to `address` reaches the node that wrote this token.
+    pub fn is_for(&self, address: SocketAddr) -> bool {
+        let listens_everywhere = self.address.ip().is_unspecified() && self.address.is_ipv4() == address.is_ipv4();
+        // Only an address of this machine can be bound.
+        let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
+        address == self.address || listens_everywhere && address.port() == self.address.port() && is_local()
+    }
+
+    /// The text that a client sends as a bearer token.
+    pub fn reveal(&self) -> &str {
+        &self.text
+    }
+
+    /// The absolute path of its file.
+    pub fn file(&self) -> &Path {
+        &self.file
+    }
+}
+
+impl std::fmt::Debug for AdminToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AdminToken").field("file", &self.file).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_only_for_the_address_of_its_node() {
+        let is_for =
+            |listens: &str, asked: &str| AdminToken::new(Path::new("."), listens.parse().unwrap()).unwrap().is_for(asked.parse().unwrap());
+        assert!(is_for("127.0.0.1:7701", "127.0.0.1:7701") && is_for("0.0.0.0:7701", "127.0.0.1:7701"));
+        for other in ["127.0.0.1:7702", "127.0.0.2:7701", "[::1]:7701"] {
+            assert!(!is_for("127.0.0.1:7701", other), "{other}");
+        }
+        for other in ["127.0.0.1:7702", "203.0.113.7:7701", "[::1]:7701"] {
+            assert!(!is_for("0.0.0.0:7701", other), "{other}");
+        }
+    }
+}
