@@ -138,7 +138,7 @@ pub struct NodeConfig {
     pub allow_origin: Vec<String>,
     /// The token that clients must send to write; if `None`, anybody may write.
     pub write_token: Option<Secret>,
-    /// An access key and its secret, with all rights at the S3 API.
+    /// An access key and its secret, with which clients may read, write and delete.
     pub key_pair: Option<(String, Secret)>,
     /// A bucket that S3 clients need not create.
     pub bucket: Option<String>,
@@ -309,12 +309,12 @@ impl NodeConfig {
     /// A warning for the operator about what anybody who reaches this machine over a network can do. `closed`: the node
     /// belongs to a closed network.
     pub fn exposure(&self, closed: bool) -> Option<&'static str> {
-        match (self.listen.ip().is_loopback(), &self.write_token) {
+        match (self.listen.ip().is_loopback(), self.write_token.is_some() || self.key_pair.is_some()) {
             (true, _) => None,
-            (false, token) if closed && (token.is_some() || self.audience != Audience::Everybody) => None,
-            (false, None) => Some("anybody who reaches this address can write and delete: set --write-token, or listen on 127.0.0.1"),
-            (false, Some(_)) => Some(
-                "clients need the write token, but every node that reaches this address can join and write: found a closed network, or \
+            (false, is_guarded) if closed && (is_guarded || self.audience != Audience::Everybody) => None,
+            (false, false) => Some("anybody who reaches this address can write and delete: set --write-token, or listen on 127.0.0.1"),
+            (false, true) => Some(
+                "clients need a credential to write, but every node that reaches this address can join and write: found a closed network, or \
                  let only your own nodes reach it",
             ),
         }

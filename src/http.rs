@@ -114,7 +114,7 @@ pub struct Settings {
     pub admin_token: AdminToken,
     /// A token with all rights. In an open network without one, anybody may write.
     pub write_token: Option<String>,
-    /// An access key and its secret, with all rights at the S3 API.
+    /// An access key and its secret, with which clients may read, write and delete.
     pub key_pair: Option<(String, String)>,
     /// A bucket that S3 clients need not create.
     pub bucket: Option<String>,
@@ -131,6 +131,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether the operator has set a secret. Writing then needs a credential.
+    fn is_guarded(&self) -> bool {
+        self.write_token.is_some() || self.key_pair.is_some()
+    }
+
     /// Whether clients have the read right without a token.
     fn is_read_freely(&self) -> bool {
         !self.closed || self.audience == Audience::Everybody

@@ -88,7 +88,7 @@ pub struct NodeArgs {
     /// in a closed one]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_WRITE_TOKEN")]
     pub(super) write_token: Option<PathBuf>,
-    /// Access key with which S3 clients have all rights; the same on all nodes. Needs its secret
+    /// Access key with which clients may read, write and delete; writing then needs a credential. Use the same on all nodes
     #[arg(long, value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
     pub(super) s3_key: Option<String>,
     /// Secret of that key. Prefer the variable or the file: other users of this machine can read flags

@@ -1,9 +1,9 @@
 //! What clients may do at this node. [`crate::gossip`] says which nodes may call it.
 //!
-//! 1. In an open network everybody reads. Everybody does the rest too, unless the node has a write token.
+//! 1. In an open network everybody reads. Everybody does the rest too, unless the node has a write token or a key pair.
 //! 2. In a closed network, the link of a blob opens it. At a private node only a shared link does.
 //! 3. Everything else there needs a right. The write token has all rights; a token or a key pair has those of its grant.
-//! 4. If the node has no write token, a client on its machine that shows nothing may read, write and delete.
+//! 4. If the node has neither, a client on its machine that shows nothing may read, write and delete.
 //!    The admin right always needs a credential, such as the admin token in the data folder.
 //! 5. Members read the status, and nothing else that needs a right.
 //! 6. A node with its owner's key takes the admin right only from tokens that it signed itself. Otherwise every other
@@ -77,6 +77,8 @@ pub enum Denial {
 #[derive(Debug, Clone, Copy)]
 enum Pass {
     WriteToken,
+    /// The key pair in the settings of the node.
+    KeyPair,
     Granted {
         grant: Grant,
         /// The grant has the admin right, but not at this node.
@@ -111,17 +113,23 @@ extractor!(MayAdmin, Admin);
 
 /// Whether the client has a right.
 pub(crate) fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), Denial> {
-    let is_guarded = settings.write_token.is_some();
+    let is_guarded = settings.is_guarded();
     if !settings.closed {
         let has_token = || Credentials::of(request.headers()).is_some_and(|shown| shown.are_root(settings));
-        let is_signed = || matches!(request.extensions().get(), Some(Pass::WriteToken));
+        let has_pair = || right != Right::Admin && Credentials::of(request.headers()).is_some_and(|shown| shown.are_pair_of(settings));
+        let is_signed = || matches!(request.extensions().get(), Some(Pass::WriteToken | Pass::KeyPair));
         let wrong = request.headers().contains_key(header::AUTHORIZATION);
-        return if right == Right::Read || !is_guarded || has_token() || is_signed() { Ok(()) } else { Err(Denial::WriteToken { wrong }) };
+        return if right == Right::Read || !is_guarded || has_token() || has_pair() || is_signed() {
+            Ok(())
+        } else {
+            Err(Denial::WriteToken { wrong })
+        };
     }
     let is_open = settings.audience == Audience::Everybody && (right == Right::Read || right != Right::Admin && !is_guarded);
     match request.extensions().get::<Pass>() {
         _ if is_open => Ok(()),
         Some(Pass::WriteToken) => Ok(()),
+        Some(Pass::KeyPair) => (right != Right::Admin).then_some(()).ok_or(Denial::Lacks(right)),
         Some(Pass::Granted { admin_elsewhere: true, .. }) if right == Right::Admin => Err(Denial::AdminElsewhere),
         Some(Pass::Granted { grant, .. }) => grant.rights.allow(right).then_some(()).ok_or(Denial::Lacks(right)),
         Some(Pass::Denied(denial)) => Err(*denial),
@@ -177,7 +185,8 @@ async fn identify(request: &HttpRequest, context: &Context) -> Result<(), Fault>
     if context.settings.closed
         && let Some(shown) = Credentials::of(request.headers())
     {
-        let pass = if way::may_carry_tokens(request, context) { shown.check(context).await? } else { Pass::Denied(Denial::Plain) };
+        let Some(pass) = shown.check(context).await? else { return Ok(()) };
+        let pass = if way::may_carry_tokens(request, context) { pass } else { Pass::Denied(Denial::Plain) };
         request.extensions_mut().insert(pass);
     }
     Ok(())

@@ -348,12 +348,14 @@ fn of_denial(denial: Denial) -> Problem {
         |kind, detail: &str| Problem::new(StatusCode::UNAUTHORIZED, kind, detail).header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\"");
     let forbidden = |kind, detail: &str| Problem::new(StatusCode::FORBIDDEN, kind, detail);
     match denial {
-        Denial::WriteToken { wrong: true } => {
-            unauthorised("token", "That is not this node's write token. It is the text in the file that --write-token names.")
-        }
-        Denial::WriteToken { wrong: false } => {
-            unauthorised("token", "This request needs the node's write token: Authorization: Bearer <token>.")
-        }
+        Denial::WriteToken { wrong: true } => unauthorised(
+            "token",
+            "This node does not accept that credential. Use its write token (the text in the --write-token file) or its key pair.",
+        ),
+        Denial::WriteToken { wrong: false } => unauthorised(
+            "token",
+            "This request needs the node's write token (Authorization: Bearer <token>) or its key pair (curl -u KEY:SECRET).",
+        ),
         Denial::NoToken(Right::Admin) => unauthorised(
             "token",
             "This request needs the admin right. Run the command on the node's machine as the user that runs the node, or send the \

@@ -107,7 +107,7 @@ fn head(status: &Status, live: u64) -> String {
 
 fn form(context: &Context, origin: &str) -> String {
     let origin = Text(origin);
-    let form = if context.settings.write_token.is_none() {
+    let form = if !context.settings.is_guarded() {
         format!(
             "<form action=\"/blobs\" method=\"post\" enctype=\"multipart/form-data\"><label>Files\
              <input type=\"file\" name=\"file\" multiple required></label><p class=\"row\"><button>Upload</button></p></form>\

@@ -29,6 +29,7 @@ mod faults;
 mod forget;
 mod gossip;
 mod identity;
+mod key_pair;
 mod keys;
 mod lan;
 mod links;

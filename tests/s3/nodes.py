@@ -67,8 +67,9 @@ def client(url, key=KEY, secret=SECRET, **config):
 class Node:
     binary = os.environ["TARGET"] + "/debug/gossip-cdn"
 
-    def __init__(self, *flags, log=None):
+    def __init__(self, *flags, log=None, has_pair=True):
         self.data, self.authority, self.log = FOLDER / uuid.uuid4().hex, "127.0.0.1:0", log
+        self.environment = {name: value for name, value in os.environ.items() if has_pair or not name.startswith("AWS_")}
         self.flags = [*flags] if log else [*flags, "--log", "error"]
         self.start()
         atexit.register(self.kill)
@@ -76,7 +77,7 @@ class Node:
 
     def start(self):
         command = [self.binary, "node", "--no-bootstrap", "--listen", self.authority, "--data", self.data, *self.flags]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self.log, text=True)
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self.log, text=True, env=self.environment)
         with self.process.stdout as said:
             self.url = said.readline().split()[2]
         self.authority = urlsplit(self.url).netloc

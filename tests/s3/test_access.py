@@ -38,7 +38,8 @@ class Access(WithBucket):
         self.refused("SignatureDoesNotMatch", client(self.a.url, "gossip", "gossip-cdn").list_buckets)
         client(self.a.url, "gossip", TOKEN).put_object(**self.at)
         friend = "https://example.com"
-        local = client(Node("--closed", "--s3-bucket", self.bucket, "--allow-origin", friend).url, "gossip", "gossip-cdn")
+        unguarded = Node("--closed", "--s3-bucket", self.bucket, "--allow-origin", friend, has_pair=False)
+        local = client(unguarded.url, "gossip", "gossip-cdn")
         local.put_object(**self.at)
         get, put = (local.generate_presigned_url(operation, self.at) for operation in ["get_object", "put_object"])
         answer = send("GET", get)
@@ -46,6 +47,14 @@ class Access(WithBucket):
         self.assertEqual(send("GET", get, headers={"X-Forwarded-For": "192.0.2.1"}).status, 403)
         self.assertEqual(send("PUT", put, b"", {"Origin": "https://example.org"}).status, 403)
         self.assertEqual(send("PUT", put, b"", {"Origin": friend}).getheader("Access-Control-Allow-Origin"), "*")
+
+    def test_a_node_with_a_pair_refuses_writes_without_it(self):
+        for node in [Node("--s3-bucket", self.bucket), Node("--closed", "--s3-bucket", self.bucket)]:
+            node.s3.put_object(**self.at, Body=b"kept")
+            for stranger in [client(node.url, signature_version=UNSIGNED), client(node.url, "gossip", "gossip-cdn")]:
+                self.refused("AccessDenied", stranger.put_object, **self.at)
+                self.refused("AccessDenied", stranger.delete_object, **self.at)
+            self.assertEqual(node.s3.get_object(**self.at)["Body"].read(), b"kept")
 
     def test_presigned_urls_of_both_versions_work_from_other_origins_until_they_end(self):
         page = {"Origin": "https://example.org"}

@@ -15,7 +15,7 @@ use gossip_cdn_protocol::signing::Signature;
 use gossip_cdn_protocol::{BlobId, NodeId, PublicKey};
 use prometheus_client::metrics::counter::Counter;
 
-use super::{Denial, Pass};
+use super::{Denial, Pass, Signer};
 use crate::driver::Stopped;
 use crate::http::{Context, Settings};
 
@@ -26,11 +26,11 @@ const MAX_REMEMBERED: usize = 16_384;
 pub(super) enum Credentials<'a> {
     Bearer(&'a str),
     /// An access key and its secret, as user and password of HTTP Basic (RFC 7617).
-    Pair(GrantId, String),
+    Pair(String, String),
 }
 
 impl<'a> Credentials<'a> {
-    /// Reads the header. Other schemes and other users are no credentials here, because they may be meant for a proxy.
+    /// Reads the header. Other schemes are no credentials here, because they may be meant for a proxy.
     pub(super) fn of(headers: &'a HeaderMap) -> Option<Self> {
         let (scheme, shown) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
@@ -38,7 +38,7 @@ impl<'a> Credentials<'a> {
         }
         let pair = STANDARD.decode(shown.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
         let (key, secret) = str::from_utf8(&pair).ok()?.split_once(':')?;
-        Some(Self::Pair(key.parse().ok()?, secret.to_owned()))
+        Some(Self::Pair(key.to_owned(), secret.to_owned()))
     }
 
     /// Whether they are the admin token or the write token.
@@ -46,27 +46,39 @@ impl<'a> Credentials<'a> {
         self.are(Some(settings.admin_token.reveal())) || self.are(settings.write_token.as_deref())
     }
 
+    /// Whether they are the node's own key pair: as user and password, or as the token `KEY:SECRET`.
+    pub(super) fn are_pair_of(&self, settings: &Settings) -> bool {
+        settings.key_pair.as_ref().is_some_and(|(key, secret)| match self {
+            Self::Bearer(shown) => is_same(shown, &format!("{key}:{secret}")),
+            Self::Pair(user, password) => user == key && is_same(password, secret),
+        })
+    }
+
     /// Whether they are that token.
     fn are(&self, write_token: Option<&str>) -> bool {
         matches!((self, write_token), (Self::Bearer(shown), Some(token)) if is_same(shown, token))
     }
 
-    /// Finds out what they prove.
-    pub(super) async fn check(self, context: &Context) -> Result<Pass, Stopped> {
+    /// Finds out what they prove. An unknown user proves nothing, because the password may be meant for a proxy.
+    pub(super) async fn check(self, context: &Context) -> Result<Option<Pass>, Stopped> {
         // No node signs a key pair, so its issuer proves nothing.
         let is_signed = matches!(self, Self::Bearer(_));
         let grant = match self {
-            _ if self.are_root(&context.settings) => return Ok(Pass::WriteToken),
+            _ if self.are_root(&context.settings) => return Ok(Some(Pass::WriteToken)),
+            _ if self.are_pair_of(&context.settings) => return Ok(Signer::of_own_pair(context).await?.and_then(|signer| signer.pass)),
             Self::Bearer(text) => check_token(context, text).await?,
-            Self::Pair(id, secret) => check_pair(context, id, secret).await?,
+            Self::Pair(user, secret) => match user.parse() {
+                Ok(id) => check_pair(context, id, secret).await?,
+                Err(_) => return Ok(None),
+            },
         };
-        Ok(match grant {
+        Ok(Some(match grant {
             Ok(grant) => {
                 let admin_elsewhere = grant.rights.allow(Right::Admin) && !takes_admin(context, is_signed.then_some(grant.issuer));
                 Pass::Granted { grant, admin_elsewhere }
             }
             Err(invalid) => Pass::Denied(Denial::Token(invalid)),
-        })
+        }))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | access key | secret | rights |
 //! |---|---|---|
-//! | `AWS_ACCESS_KEY_ID` of the node's environment | its `AWS_SECRET_ACCESS_KEY` | all |
+//! | `AWS_ACCESS_KEY_ID` of the node's environment | its `AWS_SECRET_ACCESS_KEY` | read, write, delete |
 //! | that of `gossip-cdn token --s3` | printed with it | those of its grant |
 //! | [`ACCESS_KEY`] | the write token | all |
 //! | [`ACCESS_KEY`], if there is no write token | [`NO_SECRET`] | those of a client that shows nothing |
@@ -23,7 +23,7 @@ pub const NO_SECRET: &str = "gossip-cdn";
 pub(crate) struct Signer {
     /// What it signs with.
     pub(crate) secret: String,
-    pass: Option<Pass>,
+    pub(super) pass: Option<Pass>,
 }
 
 impl Signer {
@@ -31,12 +31,22 @@ impl Signer {
     pub(crate) async fn of(context: &Context, access_key: &str) -> Result<Option<Self>, Stopped> {
         let settings = &context.settings;
         let with_all_rights = |secret: &String| Self { secret: secret.clone(), pass: Some(Pass::WriteToken) };
-        if let Some((_, secret)) = settings.key_pair.as_ref().filter(|(key, _)| key == access_key) {
-            return Ok(Some(with_all_rights(secret)));
+        if settings.key_pair.as_ref().is_some_and(|(key, _)| key == access_key) {
+            return Self::of_own_pair(context).await;
         }
         if access_key == ACCESS_KEY {
             return Ok(Some(settings.write_token.as_ref().map_or_else(|| Self { secret: NO_SECRET.into(), pass: None }, with_all_rights)));
         }
+        Self::in_ledger(context, access_key).await
+    }
+
+    /// The owner of the node's own key pair. If that pair was issued with limited rights, the ledger decides.
+    pub(super) async fn of_own_pair(context: &Context) -> Result<Option<Self>, Stopped> {
+        let Some((key, secret)) = &context.settings.key_pair else { return Ok(None) };
+        Ok(Self::in_ledger(context, key).await?.or_else(|| Some(Self { secret: secret.clone(), pass: Some(Pass::KeyPair) })))
+    }
+
+    async fn in_ledger(context: &Context, access_key: &str) -> Result<Option<Self>, Stopped> {
         let Ok(id) = access_key.parse() else { return Ok(None) };
         let signer = context.driver.look(move |node, now| {
             let entry = node.ledger().entry(id)?;
