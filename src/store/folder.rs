@@ -33,10 +33,8 @@ use serde::{Deserialize, Serialize};
 
 use faults::{Faults, Operation};
 
-/// The format this release writes.
+/// The only format that this release reads and writes.
 const FORMAT: u32 = 8;
-/// The oldest format this release reads. Its journal has records without the rows that follow from them.
-const OLDEST: u32 = 5;
 
 /// Why a store does not open.
 #[derive(Debug, thiserror::Error)]
@@ -386,7 +384,7 @@ impl Folder {
     }
 }
 
-/// Checks the card. Returns false if there is no card of the current format.
+/// Checks the card. Returns false if there is none.
 fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
     let path = card_path(dir);
     let json = match fs::read(&path) {
@@ -398,13 +396,13 @@ fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
     if card.format > FORMAT {
         return Err(OpenError::NewerFormat { dir: dir.to_owned(), found: card.format, ours: FORMAT });
     }
-    if card.format < OLDEST {
+    if card.format < FORMAT {
         return Err(OpenError::OlderFormat { dir: dir.to_owned(), found: card.format });
     }
     if card.cluster != cluster {
         return Err(OpenError::OtherCluster { found: card.cluster, wanted: cluster.to_owned() });
     }
-    Ok(card.format == FORMAT)
+    Ok(true)
 }
 
 pub(super) fn card_path(dir: &Path) -> PathBuf {

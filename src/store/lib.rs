@@ -30,7 +30,7 @@
 //! | `history` | messages: what is kept, decided and delivered |
 //! | `list`, `objects` | pages of blobs, and of the keys in a bucket |
 //! | `scrub` | reads and checks everything at intervals; `inspection`: checks one payload |
-//! | `opening` | the first transaction: identity, incarnation, sweep; `older`: folders of format 5 |
+//! | `opening` | the first transaction: identity, incarnation, sweep |
 
 mod base;
 mod copies;
@@ -43,7 +43,6 @@ mod journal;
 mod list;
 mod multipart;
 mod objects;
-mod older;
 mod opening;
 mod payloads;
 mod reserve;

@@ -28,7 +28,6 @@ use super::folder::faults::Faults;
 use super::folder::{Folder, at};
 use super::incoming::arrivals::Arrivals;
 use super::journal::{CAPACITY, Journal};
-use super::older;
 use super::payloads::damage::Damages;
 use super::payloads::hot::Hot;
 use super::payloads::pins::Pins;
@@ -174,42 +173,35 @@ struct FolderContent {
 fn find(folder: &Folder, database: &Database, options: &Options, hasher: &ItemHasher) -> Result<FolderContent, Error> {
     let path = folder.journal();
     // A database without a name has no tables yet.
-    let known = if folder.database().exists() { journal_key(database)? } else { None };
+    let known = if folder.database().exists() {
+        tables::require_all(&database.begin_read()?)?;
+        journal_key(database)?
+    } else {
+        None
+    };
     let is_there = path.exists();
     if known.is_some() && !is_there {
         return Err(Error::Corrupted("the journal is missing".to_owned()));
     }
     let key = known.unwrap_or_else(|| blake3::derive_key("gossip-cdn 2026 journal of the message history", &options.fresh_key));
     let sequence = if known.is_some() { tables::journaled(&database.begin_read()?)? } else { 0 };
-    let (mut journal, mut bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults().clone())?;
+    let (journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults().clone())?;
     if !is_there {
         folder.sync()?;
     }
-    let lacks_names = known.is_some() && older::lacks(database, tables::NAMES)?;
     if known.is_none() {
         change(database, Durability::Immediate, |transaction| {
             tables::make(transaction)?;
             transaction.open_table(tables::META.definition)?.insert(tables::JOURNAL_KEY, &key[..])?;
             Ok(())
         })?;
-    } else if older::lacks(database, tables::SLOTS)? {
-        older::bring(database, (sequence..).zip(std::mem::take(&mut bodies)), journal.sequence())?;
-        journal.restart();
     }
     let (bytes, rows) = (bodies.iter().map(|body| body.len() as u64).sum(), Memtable::default());
     (sequence..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
-    if older::lacks(database, tables::CHAIN)? {
-        // The last slots may be in the journal. Its rows are whole values, so it does no harm that it keeps them too.
-        change(database, Durability::Immediate, |transaction| rows.put_into(transaction).and_then(|()| older::chain(transaction)))?;
-    }
-    // This comes last, because the steps above know a format by the tables that it lacks.
-    if !lacks_names && tables::any_lacks(database)? {
-        change(database, Durability::Immediate, tables::make)?;
-    }
     let recent = Recent::of(rows, journal.sequence());
     let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(database.begin_read()?)), hasher)?;
     let mut found = FolderContent { journal, bytes, recent, damaged: damaged.len(), summary };
-    if !damaged.is_empty() || lacks_names {
+    if !damaged.is_empty() {
         found.mend(database, &damaged)?;
     }
     Ok(found)
@@ -220,7 +212,6 @@ impl FolderContent {
     fn mend(&mut self, database: &Database, damaged: &[KeyBytes]) -> Result<(), Error> {
         change(database, Durability::None, |transaction| {
             self.recent.leave(0).put_into(transaction)?;
-            older::drop_names(transaction)?;
             rows::drop_damaged(transaction, damaged)
         })?;
         let usage = tables::to_json(&[], &rows::remake(database)?)?;
@@ -228,9 +219,7 @@ impl FolderContent {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
-        if !damaged.is_empty() {
-            tracing::error!(found = damaged.len(), "rows of records were damaged; the node fetches the records again from other nodes");
-        }
+        tracing::error!(found = damaged.len(), "rows of records were damaged; the node fetches the records again from other nodes");
         self.journal.restart();
         (self.bytes, self.recent) = (0, Recent::of(Memtable::default(), self.journal.sequence()));
         Ok(())
@@ -364,11 +353,24 @@ mod tests {
         assert!(matches!(newer, OpenError::NewerFormat { found: 9, ours: 8, .. }), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
-        std::fs::write(&card, r#"{"format": 1, "cluster": "test"}"#).unwrap();
+        std::fs::write(&card, r#"{"format": 7, "cluster": "test"}"#).unwrap();
         let before = snapshot(dir.path());
         let older = refused(dir.path(), options());
-        assert!(matches!(older, OpenError::OlderFormat { found: 1, .. }), "{older}");
+        assert!(matches!(older, OpenError::OlderFormat { found: 7, .. }), "{older}");
+        assert!(older.to_string().contains("--data"), "{older}");
         assert_eq!(snapshot(dir.path()), before);
+    }
+
+    #[test]
+    fn a_folder_that_lacks_a_table_is_refused_with_a_remedy() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, writer) = Store::open(dir.path(), options()).unwrap();
+        let transaction = store.shared.database.begin_write().unwrap();
+        assert!(transaction.delete_table(tables::OBJECTS.definition).unwrap());
+        transaction.commit().unwrap();
+        drop((store, writer));
+        let message = refused(dir.path(), options()).to_string();
+        assert!(["objects_v1", "--restored", "--data"].iter().all(|part| message.contains(part)), "{message}");
     }
 
     #[test]

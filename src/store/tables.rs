@@ -55,9 +55,10 @@ macro_rules! tables {
             Ok(())
         }
 
-        /// Whether a table does not exist, as in the folder of an earlier release.
-        pub(super) fn any_lacks(database: &redb::Database) -> Result<bool, Error> {
-            Ok($(super::older::lacks(database, $name)?)||*)
+        /// Fails if a table is missing. An empty replacement would hide that its rows are lost.
+        pub(super) fn require_all(transaction: &ReadTransaction) -> Result<(), Error> {
+            $(transaction.open_table($name.definition)?;)*
+            Ok(())
         }
 
         /// Puts rows into a table. They come in the order of their keys.

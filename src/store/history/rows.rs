@@ -106,13 +106,6 @@ pub(crate) fn name(history: Uuid, id: MessageId) -> [u8; 41] {
     tables::join(&line(history, id.origin, id.channel), &id.sequence.to_be_bytes())
 }
 
-/// The name of a message in a key.
-pub(crate) fn name_of(key: &[u8; 41]) -> Result<MessageId, Error> {
-    let (line, sequence) = tables::halves::<33, 8>(key);
-    let (origin, channel) = line_of(&line)?;
-    Ok(MessageId { origin, channel, sequence: u64::from_be_bytes(sequence) })
-}
-
 /// The least and the greatest key that a history can have in a table.
 pub(super) fn all_of<const N: usize>(history: Uuid) -> ([u8; N], [u8; N]) {
     let mut ends = ([0; N], [u8::MAX; N]);
@@ -166,17 +159,17 @@ pub(super) fn ballot_of(row: &[u8]) -> Result<Option<Ballot>, Error> {
     (!rest.0.is_empty()).then(|| read_ballot(&mut rest)).transpose()
 }
 
-pub(crate) fn read_ballot(rest: &mut Rest<'_>) -> Result<Ballot, Error> {
+fn read_ballot(rest: &mut Rest<'_>) -> Result<Ballot, Error> {
     Ok(Ballot { round: rest.number()?, node: rest.node()? })
 }
 
-pub(crate) fn read_epoch(rest: &mut Rest<'_>) -> Result<Epoch, Error> {
+fn read_epoch(rest: &mut Rest<'_>) -> Result<Epoch, Error> {
     let (number, count) = (rest.number()?, rest.number()?);
     let voters: BTreeSet<NodeId> = (0..count).map(|_| rest.node()).collect::<Result<_, Error>>()?;
     Ok(Epoch { number, voters })
 }
 
-pub(crate) fn read_batch(rest: &mut Rest<'_>) -> Result<Batch, Error> {
+fn read_batch(rest: &mut Rest<'_>) -> Result<Batch, Error> {
     let entries = (0..rest.number()?).map(|_| match rest.array()? {
         [MESSAGE] => Ok(Entry::Message(read_message(rest)?)),
         [EPOCH] => Ok(Entry::Epoch(read_epoch(rest)?)),
@@ -268,7 +261,7 @@ fn write_message(bytes: &mut Vec<u8>, message: &Message) {
     write_number(bytes, message.sent.0);
 }
 
-pub(crate) fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
+fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
     let id = read_name(rest)?;
     let (slot, count) = (rest.number()?, rest.number()?);
     let newest = (0..count).map(|_| read_name(rest)).collect::<Result<_, Error>>()?;

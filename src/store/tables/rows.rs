@@ -155,7 +155,6 @@ mod tests {
     use gossip_cdn_protocol::{Content, ContentHash, Record, Store as _};
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt, SeedableRng};
-    use redb::TableDefinition;
 
     use super::*;
     use crate::fixture::{CLUSTER, Fixture, blob, content, copy_dir, noise, options, write};
@@ -247,30 +246,6 @@ mod tests {
         fixture.persist(&[(blob(1), &write(&records[1], 1, 500, Content::Tombstone))]).await;
         fixture.settle().await;
         assert_eq!(fixture.bytes(ContentHash::of(&bytes(1))), None);
-    }
-
-    #[tokio::test]
-    async fn a_folder_without_the_index_of_names_gets_it() {
-        let (fixture, _) = blobs().await;
-        let usage = fixture.store.usage();
-        let transaction = fixture.store.shared.database.begin_write().unwrap();
-        transaction.delete_table(tables::NAMES.definition).unwrap();
-        let older: TableDefinition<(&str, &[u8; 16]), ()> = TableDefinition::new("live_by_name_v2");
-        transaction.open_table(older).unwrap().insert(("Name", &[1; 16]), ()).unwrap();
-        transaction.commit().unwrap();
-        let fixture = fixture.after_a_crash();
-        assert!(fixture.store.shared.database.begin_read().unwrap().open_table(older).is_err(), "the older one is gone");
-        let query = ListQuery { order: Order::Name, name: Some("NAME".into()), limit: 99, ..ListQuery::default() };
-        assert_eq!((fixture.store.list(&query).unwrap().entries.len(), fixture.store.usage()), (15, usage));
-    }
-
-    #[tokio::test]
-    async fn a_folder_gets_the_tables_of_a_later_release() {
-        let (fixture, _) = blobs().await;
-        let transaction = fixture.store.shared.database.begin_write().unwrap();
-        transaction.delete_table(tables::OBJECTS.definition).unwrap();
-        transaction.commit().unwrap();
-        assert_eq!(fixture.after_a_crash().store.buckets(gossip_cdn_protocol::owner::OwnerId::FOUNDER, "", "", 1), Ok(vec![]));
     }
 
     /// Checks that what a store returns for a blob and its bytes is right. It may also return nothing, or a fault.
