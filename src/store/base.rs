@@ -13,8 +13,9 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use redb::{Builder, Database, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use super::folder::faults::{Faults, Operation};
@@ -42,13 +43,13 @@ impl Base {
 
     /// Begins to read the last commit.
     pub(super) fn begin_read(&self) -> Result<ReadTransaction, Error> {
-        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.read();
         Ok(database.as_ref().ok_or(Error::DatabaseClosed)?.begin_read()?)
     }
 
     /// Begins a commit. There is one at a time.
     pub(super) fn begin_write(&self) -> Result<WriteTransaction, Error> {
-        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.read();
         Ok(database.as_ref().ok_or(Error::DatabaseClosed)?.begin_write()?)
     }
 
@@ -66,18 +67,18 @@ impl Base {
 
     /// Makes this the database that is read and written from now on.
     pub(super) fn put(&self, database: Database) {
-        *self.database.write().unwrap_or_else(PoisonError::into_inner) = Some(database);
+        *self.database.write() = Some(database);
     }
 
     /// Closes the database. Reads fail from now on.
     pub(super) fn close(&self) {
-        *self.database.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.database.write() = None;
     }
 
     /// Opens the last commit on disk for reading only.
     pub(super) fn read_on(&self, path: PathBuf) {
         // Readers wait for this lock.
-        let mut place = self.database.write().unwrap_or_else(PoisonError::into_inner);
+        let mut place = self.database.write();
         *place = None;
         let overlaid = File::open(path).map_err(Error::Io).and_then(|file| {
             forget_cached(&file);
@@ -112,7 +113,7 @@ struct DatabaseFile {
 
 impl DatabaseFile {
     fn at<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
-        let file = self.file.read().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.read();
         let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
         act(file).inspect_err(|error| self.condition.ail(Ailment::of_io(error)))
     }
@@ -152,7 +153,7 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn close(&self) -> io::Result<()> {
-        *self.file.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.file.write() = None;
         Ok(())
     }
 }

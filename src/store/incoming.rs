@@ -29,7 +29,7 @@ use super::payloads::PutFault;
 use super::payloads::pins::Pin;
 use super::payloads::tree::{BLOCK, TREELESS_MAX, chunks};
 use super::writer::queue::{PayloadRow, Request};
-use super::{INLINE_MAX, Shared, Store, lock};
+use super::{INLINE_MAX, Shared, Store};
 use arrivals::Arrival;
 
 /// A transfer checks the free space of the disk each time this many bytes arrived.
@@ -261,12 +261,12 @@ impl Part {
         let mut state = self.arrival.state();
         // The bytes are written before they are counted, so that readers see only bytes that are there.
         if !state.parts.arrived(self.lease, leaf.offset..leaf.offset + length, self.shared.now()) {
-            lock(&self.shared.traffic).redundant += length;
+            self.shared.traffic.lock().redundant += length;
             return Err(ReceiveFault::TakenOver);
         }
         let last = state.parts.expects(self.lease).is_none();
         drop(state);
-        let mut traffic = lock(&self.shared.traffic);
+        let mut traffic = self.shared.traffic.lock();
         traffic.kept += length;
         traffic.parts += u64::from(last);
         drop(traffic);
@@ -280,7 +280,7 @@ impl Part {
             DecodeError::LeafHashMismatch(_) => GROUP,
             DecodeError::ParentNotFound(_) | DecodeError::LeafNotFound(_) | DecodeError::Io(_) => return ReceiveFault::Ended,
         };
-        lock(&self.shared.traffic).wrong += wrong;
+        self.shared.traffic.lock().wrong += wrong;
         ReceiveFault::WrongBytes
     }
 

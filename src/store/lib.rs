@@ -60,7 +60,7 @@ use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::admission::{Credentials, Enrolment, Papers};
@@ -77,6 +77,7 @@ use gossip_cdn_protocol::sketch::SketchHasher;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::summary::Summary;
 use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreFault};
+use parking_lot::Mutex;
 use redb::Error;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -371,7 +372,7 @@ impl Store {
 
     /// The identity of this node. It changes with every opening, and when the node takes another key.
     pub fn identity(&self) -> Identity {
-        lock(&self.shared.identity).clone()
+        self.shared.identity.lock().clone()
     }
 
     /// Takes another key, made from a secure random seed, after everything queued. The key is durable when this
@@ -433,12 +434,12 @@ impl Store {
             return Err(PutFault::TooLarge);
         }
         if ContentHash::of(&bytes) != hash {
-            lock(&self.shared.traffic).wrong += bytes.len() as u64;
+            self.shared.traffic.lock().wrong += bytes.len() as u64;
             return Err(PutFault::WrongBytes);
         }
         let size = bytes.len() as u64;
         if gossip_cdn_protocol::Store::holds(self, hash)? {
-            lock(&self.shared.traffic).redundant += size;
+            self.shared.traffic.lock().redundant += size;
             return Ok(());
         }
         self.shared.require_room(size)?;
@@ -450,18 +451,18 @@ impl Store {
             _pin: Pin::new(&self.shared, hash),
         };
         self.shared.queue.ask(|reply| Request::Payload(row, Some(reply))).await?;
-        lock(&self.shared.traffic).kept += size;
+        self.shared.traffic.lock().kept += size;
         Ok(())
     }
 
     /// Counts bytes received in a body that carries payloads.
     pub fn received(&self, bytes: usize) {
-        lock(&self.shared.traffic).received += bytes as u64;
+        self.shared.traffic.lock().received += bytes as u64;
     }
 
     /// Payload bytes received from other nodes since the start.
     pub fn traffic(&self) -> TrafficCounts {
-        *lock(&self.shared.traffic)
+        *self.shared.traffic.lock()
     }
 
     /// Pins a payload for a write that names it without bringing its bytes. If it is here afterwards, it stays. Blocks
@@ -489,7 +490,7 @@ impl Store {
 
     /// How much is stored.
     pub fn usage(&self) -> Usage {
-        lock(&self.shared.usage).clone()
+        self.shared.usage.lock().clone()
     }
 }
 
@@ -563,7 +564,7 @@ impl gossip_cdn_protocol::Store for Store {
 
     fn count(&self, _: &SketchHasher) -> Result<Summary, StoreFault> {
         // The opening counted all records already: do not read them twice.
-        let counted = lock(&self.shared.counted).take();
+        let counted = self.shared.counted.lock().take();
         let look = || Ok(rows::check(|| self.shared.view(), &self.shared.hasher)?.summary);
         counted.map_or_else(|| reading(look), Ok)
     }
@@ -629,7 +630,7 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn published(&self, guest: OwnerId) -> u64 {
-        lock(&self.shared.usage).published.get(&guest).copied().unwrap_or(0)
+        self.shared.usage.lock().published.get(&guest).copied().unwrap_or(0)
     }
 
     fn space(&self) -> Space {
@@ -715,11 +716,6 @@ fn unless_damaged<T>(act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error>
 /// Turns an error of redb into a fault.
 fn fault(error: Error) -> StoreFault {
     StoreFault(error.to_string())
-}
-
-/// Locks a mutex and ignores poisoning: a panic elsewhere leaves these small values whole.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

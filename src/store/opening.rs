@@ -11,8 +11,8 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::admission::{Enrolment, Papers};
@@ -20,6 +20,7 @@ use gossip_cdn_protocol::item::ItemHasher;
 use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::summary::Summary;
+use parking_lot::Mutex;
 use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
 use tokio::sync::mpsc;
 
@@ -38,7 +39,7 @@ use super::view::memtable::Memtable;
 use super::view::{Recent, View, read_rows};
 use super::writer::committer::Committer;
 use super::writer::queue::{Queue, Request};
-use super::{Identity, NewKey, OpenError, Options, Shared, Usage, lock, unless_damaged};
+use super::{Identity, NewKey, OpenError, Options, Shared, Usage, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -116,14 +117,14 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     shared.unsettled.store(bytes, Ordering::Relaxed);
     base.put(database);
     shared.damages.count(|counts| counts.records += damaged as u64);
-    *lock(&shared.counted) = Some(summary);
-    *lock(&shared.usage) = shared.view()?.meta(tables::USAGE)?.unwrap_or_default();
+    *shared.counted.lock() = Some(summary);
+    *shared.usage.lock() = shared.view()?.meta(tables::USAGE)?.unwrap_or_default();
     Ok(journal)
 }
 
 /// The identity of this node in a new life of the same process. The key in memory is used only if the disk has none.
 pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
-    let options = Options { fresh_key: lock(&shared.identity).secret, ..shared.options.clone() };
+    let options = Options { fresh_key: shared.identity.lock().secret, ..shared.options.clone() };
     identity(&shared.view()?, &options)
 }
 
@@ -294,7 +295,7 @@ fn unowned(rows: &View) -> Result<Vec<ContentHash>, Error> {
 /// Removes files that nothing needs, and finds those of payloads that are on their way.
 fn sweep(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
-    let has_vault = lock(&shared.usage).vault.is_some();
+    let has_vault = shared.usage.lock().vault.is_some();
     shared.folder.sweep(|hash| {
         if has_vault && view.has(tables::VAULTED, &hash.0)? && !view.has(tables::SPARE, &hash.0)? {
             shared.folder.shed(hash)?;

@@ -10,15 +10,16 @@
 pub(crate) mod inspection;
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::{StoreFault, WallTime};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{ReadFault, Store, lock};
+use crate::{ReadFault, Store};
 
 pub use inspection::ScrubState;
 use inspection::{Inspection, Steps};
@@ -53,7 +54,7 @@ pub struct Scrub {
 impl Scrub {
     /// Begins a scrub, unless one is under way.
     pub fn start(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.running {
             // Set this at once, so that the caller can wait for the end of the scrub.
             *state = ScrubState { running: true, finished: state.finished, begun: state.begun, ..ScrubState::default() };
@@ -63,7 +64,7 @@ impl Scrub {
 
     /// How far it is.
     pub fn state(&self) -> ScrubState {
-        lock(&self.state).clone()
+        self.state.lock().clone()
     }
 }
 
@@ -130,7 +131,7 @@ impl Scrubber {
     }
 
     fn begin(&self) {
-        let mut state = lock(&self.scrub.state);
+        let mut state = self.scrub.state.lock();
         *state = ScrubState { running: true, begun: (self.wall)().0, finished: state.finished, ..ScrubState::default() };
     }
 
@@ -142,14 +143,14 @@ impl Scrubber {
             let begun = spawn_blocking(move || store.inspect(hash)).await.map_err(broken)?;
             match begun {
                 Ok(Inspection::Right(bytes)) => self.looked_at(bytes).await,
-                Ok(Inspection::Damaged) => lock(&self.scrub.state).bad += 1,
+                Ok(Inspection::Damaged) => self.scrub.state.lock().bad += 1,
                 Ok(Inspection::Gone) => {}
                 Ok(Inspection::Begun(steps)) => self.look(steps).await?,
                 // Perhaps the next scrub can open the file.
                 Err(fault) => tracing::warn!(%hash, %fault, "a payload was not checked"),
             }
             {
-                let mut state = lock(&self.scrub.state);
+                let mut state = self.scrub.state.lock();
                 state.payloads += 1;
                 state.behind = Some(hash);
             }
@@ -176,7 +177,7 @@ impl Scrubber {
                 Ok(0) => return Ok(()),
                 Ok(bytes) => self.looked_at(bytes).await,
                 Err(ReadFault::Damaged) => {
-                    lock(&self.scrub.state).bad += 1;
+                    self.scrub.state.lock().bad += 1;
                     return Ok(());
                 }
                 Err(ReadFault::Local(error)) => {
@@ -188,7 +189,7 @@ impl Scrubber {
     }
 
     async fn looked_at(&mut self, bytes: u64) {
-        lock(&self.scrub.state).bytes += bytes;
+        self.scrub.state.lock().bytes += bytes;
         self.keep_pace(bytes).await;
     }
 
@@ -201,7 +202,7 @@ impl Scrubber {
     }
 
     fn end(&self, rows: usize) {
-        let mut state = lock(&self.scrub.state);
+        let mut state = self.scrub.state.lock();
         (state.running, state.behind) = (false, None);
         state.finished = Some((self.wall)().0);
         state.records_bad = rows as u64;

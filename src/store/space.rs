@@ -7,16 +7,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::placement::keeping::Space;
 use gossip_cdn_protocol::store::Missing;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
 use crate::writer::queue::Request;
-use crate::{Shared, Store, lock};
+use crate::{Shared, Store};
 
 /// Bytes beyond the reserve that cache leaves free. A guess: what the tables grow by between two commits.
 const HEADROOM: u64 = 256 << 20;
@@ -58,7 +59,7 @@ impl SpaceState {
 
     /// Whether a payload that is being fetched becomes cache.
     pub(crate) fn is_for_cache(&self, hash: ContentHash) -> bool {
-        lock(&self.booked).fetches.get(&hash).is_some_and(|(.., is_cache)| *is_cache)
+        self.booked.lock().fetches.get(&hash).is_some_and(|(.., is_cache)| *is_cache)
     }
 }
 
@@ -79,7 +80,7 @@ impl Booking {
     /// Books more bytes of an upload, and waits until cache has made way.
     pub(crate) async fn extend(&mut self, bytes: u64) -> io::Result<()> {
         if self.shared.options.space.is_some() {
-            self.shared.book(&mut lock(&self.shared.space.booked), bytes)?;
+            self.shared.book(&mut self.shared.space.booked.lock(), bytes)?;
             self.bytes += bytes;
         }
         self.shared.make_way().await
@@ -91,7 +92,7 @@ impl Drop for Booking {
         if self.bytes == 0 && self.fetched.is_none() {
             return;
         }
-        let Booked { bytes, fetches } = &mut *lock(&self.shared.space.booked);
+        let Booked { bytes, fetches } = &mut *self.shared.space.booked.lock();
         *bytes -= self.bytes;
         match self.fetched.and_then(|hash| fetches.remove_entry(&hash)) {
             Some((_, (1, size, _))) => *bytes -= size,
@@ -105,7 +106,7 @@ impl Store {
     /// Books space for a transfer, and waits until cache has made way. Fails with [`io::ErrorKind::StorageFull`].
     pub async fn book(&self, hash: ContentHash, size: u64, is_cache: bool) -> io::Result<Booking> {
         let booking = {
-            let mut booked = lock(&self.shared.space.booked);
+            let mut booked = self.shared.space.booked.lock();
             if !booked.fetches.contains_key(&hash) {
                 self.shared.book(&mut booked, size)?;
             }
@@ -148,7 +149,7 @@ impl Shared {
 
     /// The bytes of payloads on the disk: those that must stay, and those that can make way.
     fn kept_and_cached(&self) -> (u64, u64) {
-        let usage = lock(&self.usage);
+        let usage = self.usage.lock();
         let vault = usage.vault.unwrap_or_default();
         let spare = if self.may_shed() { vault.spare_bytes } else { 0 };
         let (here, loose) = ((usage.payload_bytes + vault.spare_bytes).saturating_sub(vault.bytes), usage.cached_bytes + spare);
@@ -172,7 +173,7 @@ impl Shared {
         let given = self.options.space.unwrap_or(size);
         let room = given.saturating_sub(kept).min(free);
         let given = if given > 0 && self.vault.get().is_some() { crate::vault::ENDLESS } else { given };
-        Space { given, room, has_cache: lock(&self.usage).cached > 0 }
+        Space { given, room, has_cache: self.usage.lock().cached > 0 }
     }
 
     /// How many bytes of cache have to go.
@@ -180,7 +181,7 @@ impl Shared {
         if !self.space.has_cache.load(Ordering::Relaxed) {
             return 0;
         }
-        let booked = lock(&self.space.booked).bytes;
+        let booked = self.space.booked.lock().bytes;
         let (kept, cached) = self.kept_and_cached();
         let of_space = self.options.space.map_or(0, |space| (kept + cached + booked).saturating_sub(space));
         let of_disk = self.disk().map_or(0, |disk| disk.reserve.saturating_add(HEADROOM + booked).saturating_sub(disk.free));

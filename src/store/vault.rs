@@ -20,15 +20,16 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, NodeId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
+use crate::Store;
 use crate::writer::queue::Request;
-use crate::{Store, lock};
 pub use porter::Porter;
 
 /// The object that holds the id of the node.
@@ -132,7 +133,7 @@ pub(crate) struct VaultLink {
 impl VaultLink {
     /// Whether the marker was gone or another node's at the last answer. A spare file may be the only copy then.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(*lock(&self.marked), Err(VaultFault::Unmarked | VaultFault::Foreign(..)))
+        matches!(*self.marked.lock(), Err(VaultFault::Unmarked | VaultFault::Foreign(..)))
     }
 
     /// Reads the marker, and remembers the result. Blocks.
@@ -145,14 +146,14 @@ impl VaultLink {
         };
         let found = read();
         if !(self.is_lost() && matches!(found, Err(VaultFault::Failed(_)))) {
-            lock(&self.marked).clone_from(&found);
+            self.marked.lock().clone_from(&found);
         }
         found.map(drop)
     }
 
     /// The vault, if the last look allows its use. So readers fail at once while it is away, and hold no threads.
     fn usable(&self, me: NodeId) -> Result<&dyn Vault, VaultFault> {
-        let named = lock(&self.marked).clone()?;
+        let named = self.marked.lock().clone()?;
         if named == me { Ok(&*self.objects) } else { Err(VaultFault::Foreign(named.to_string(), me)) }
     }
 
@@ -186,7 +187,7 @@ impl Store {
     /// What is wrong with the vault at the moment.
     pub fn vault_fault(&self) -> Option<VaultFault> {
         let link = self.shared.vault.get()?;
-        link.usable(self.identity().id).err().or_else(|| lock(&link.stuck).clone())
+        link.usable(self.identity().id).err().or_else(|| link.stuck.lock().clone())
     }
 
     async fn change_vault(&self, change: VaultChange) -> io::Result<()> {

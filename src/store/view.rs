@@ -13,11 +13,12 @@ use std::array;
 use std::cell::OnceCell;
 use std::iter::Peekable;
 use std::ops::{Bound, Deref, RangeBounds};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::item::RecordKey;
+use parking_lot::RwLock;
 use redb::{AccessGuard, Error, Key, Range, ReadOnlyTable, ReadTransaction, StorageError, Value};
 
 use super::tables::encoding::{self, Rest, write_number};
@@ -55,7 +56,7 @@ impl Recent {
     /// Begins to read.
     pub(super) fn view(&self, begin: impl FnOnce() -> Result<ReadTransaction, Error>) -> Result<View, Error> {
         // Begin under the lock, so that rows that have left memory are in the transaction.
-        let layers = self.layers.read().unwrap_or_else(PoisonError::into_inner);
+        let layers = self.layers.read();
         let transaction = begin()?;
         let (young, leaving, before) = (Arc::clone(&layers.young), layers.leaving.clone(), layers.next);
         drop(layers);
@@ -96,11 +97,11 @@ impl Recent {
 
     /// Begins anew after the tables were reopened. `other` has the rows that they lack.
     pub(super) fn restart(&self, other: Self) {
-        drop(self.write(|layers| std::mem::replace(layers, other.layers.into_inner().unwrap_or_else(PoisonError::into_inner))));
+        drop(self.write(|layers| std::mem::replace(layers, other.layers.into_inner())));
     }
 
     fn write<T>(&self, change: impl FnOnce(&mut Layers) -> T) -> T {
-        change(&mut self.layers.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.layers.write())
     }
 }
 

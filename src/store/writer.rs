@@ -78,7 +78,7 @@ impl Writer {
         let (released, noted) = (self.shared.pins.take_released(), self.shared.damages.noted());
         let weight = batch.iter().map(Request::weight).sum();
         let cache = |usage: &super::Usage| (usage.cached, usage.vault.map(|vault| vault.spare_bytes));
-        let cached = cache(&super::lock(&self.shared.usage));
+        let cached = cache(&self.shared.usage.lock());
         let outcome = self.committer.write(batch, released, &noted);
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: a fault would spare
         // the condemned payloads, and they could be stored again before they are unlinked.

@@ -9,11 +9,9 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, PoisonError, RwLock};
 
+use parking_lot::{Mutex, RwLock};
 use redb::StorageBackend;
-
-use crate::lock;
 
 #[derive(Debug)]
 pub(crate) struct Overlay {
@@ -37,7 +35,7 @@ impl Overlay {
 
     /// Reads the file below. Bytes beyond its end are zeros.
     fn read_below(&self, mut offset: u64, mut out: &mut [u8]) -> io::Result<()> {
-        let file = self.below.read().unwrap_or_else(PoisonError::into_inner);
+        let file = self.below.read();
         let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
         while !out.is_empty() {
             let count = file.read_at(out, offset)?;
@@ -54,15 +52,15 @@ impl Overlay {
 
 impl StorageBackend for Overlay {
     fn len(&self) -> io::Result<u64> {
-        Ok(lock(&self.above).length)
+        Ok(self.above.lock().length)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if offset + out.len() as u64 > lock(&self.above).length {
+        if offset + out.len() as u64 > self.above.lock().length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.read_below(offset, out)?;
-        for (at, written) in &lock(&self.above).writes {
+        for (at, written) in &self.above.lock().writes {
             // How much of the write lies before `offset`, and how much of `out` lies before the write.
             let passed = usize::try_from(offset.saturating_sub(*at)).unwrap_or(usize::MAX);
             let before = usize::try_from(at.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -74,7 +72,7 @@ impl StorageBackend for Overlay {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        lock(&self.above).length = len;
+        self.above.lock().length = len;
         Ok(())
     }
 
@@ -83,12 +81,12 @@ impl StorageBackend for Overlay {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        lock(&self.above).writes.push((offset, data.to_vec()));
+        self.above.lock().writes.push((offset, data.to_vec()));
         Ok(())
     }
 
     fn close(&self) -> io::Result<()> {
-        *self.below.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.below.write() = None;
         Ok(())
     }
 }

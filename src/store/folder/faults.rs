@@ -21,7 +21,7 @@ pub(crate) enum Operation<'a> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Faults {
     #[cfg(test)]
-    plan: std::sync::Arc<std::sync::Mutex<Plan>>,
+    plan: std::sync::Arc<parking_lot::Mutex<Plan>>,
 }
 
 impl Faults {
@@ -38,7 +38,6 @@ mod planned {
     use std::os::unix::fs::{FileExt, MetadataExt};
 
     use super::{Faults, File, Operation, io};
-    use crate::lock;
 
     /// When and how the disk fails.
     #[derive(Debug, Default)]
@@ -55,18 +54,18 @@ mod planned {
 
     impl Faults {
         pub(crate) fn plan(&self, change: impl FnOnce(&mut Plan)) {
-            change(&mut lock(&self.plan));
+            change(&mut self.plan.lock());
         }
 
         pub(crate) fn count(&self) -> u64 {
-            lock(&self.plan).count
+            self.plan.lock().count
         }
 
         /// Behaves like a file system in memory, where these tests keep their folders: a disk would not take parts of
         /// pages around its cache. A write that fails is done in part. A sync that fails loses the writes that it
         /// should make durable, as on a system that gives up on them.
         pub(crate) fn strike(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
-            let mut plan = lock(&self.plan);
+            let mut plan = self.plan.lock();
             if let Operation::Read = operation {
                 return if plan.unreadable { Err(fault()) } else { Ok(()) };
             }

@@ -10,17 +10,18 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use gossip_cdn_protocol::parts::Parts;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::arriving::Arriving;
 use crate::folder::{Partial, TempFile};
 use crate::payloads::tree::Tree;
-use crate::{Shared, Store, lock};
+use crate::{Shared, Store};
 
 /// Most unfinished payloads whose files stay open without a transfer. A guess: far below the number of files that a
 /// process may open.
@@ -70,7 +71,7 @@ impl Arrival {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, ArrivalState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Reports that a group arrived.
@@ -119,18 +120,18 @@ pub(crate) struct Arrivals {
 impl Arrivals {
     /// Takes over what an earlier life left in `partial/`.
     pub(crate) fn go_on_with(&self, left: BTreeMap<ContentHash, Partial>) {
-        lock(&self.known).left = left;
+        self.known.lock().left = left;
     }
 
     /// Whether a transfer of that payload has begun, in this life or an earlier one.
     pub(crate) fn has_begun(&self, hash: ContentHash) -> bool {
-        let known = lock(&self.known);
+        let known = self.known.lock();
         known.arriving.contains_key(&hash) || known.left.contains_key(&hash)
     }
 
     /// How many bytes of that payload earlier transfers have put on the disk.
     pub(crate) fn allocated(&self, hash: ContentHash) -> u64 {
-        let known = lock(&self.known);
+        let known = self.known.lock();
         let open = known.arriving.get(&hash).map(|arrival| Partial::of(arrival.size, &arrival.data));
         let partial = open.or_else(|| known.left.get(&hash).cloned());
         drop(known);
@@ -145,8 +146,8 @@ impl Arrivals {
         }
         let _one_at_a_time;
         let mut resumed = None;
-        if lock(&self.known).left.contains_key(&hash) {
-            _one_at_a_time = lock(&self.resuming);
+        if self.known.lock().left.contains_key(&hash) {
+            _one_at_a_time = self.resuming.lock();
             if let Some(arrival) = self.join_known(hash, size)? {
                 return Ok(arrival);
             }
@@ -154,13 +155,13 @@ impl Arrivals {
         }
         let received = resumed.as_ref().map_or(0, |arrival| arrival.state().parts.received());
         shared.require_room(size - received).map_err(no_room)?;
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         // Another transfer may have been faster, and the payload may no longer be missing.
         let faster = known.arriving.get(&hash).filter(|arrival| arrival.size == size).map(Arc::clone);
         let fresh = match (faster, resumed) {
             (Some(arrival), _) => arrival,
             (None, Some(resumed)) if known.left.remove(&hash).is_some() => {
-                lock(&shared.traffic).resumed += received;
+                shared.traffic.lock().resumed += received;
                 Arc::new(resumed)
             }
             (None, _) => Arc::new(Arrival::new(hash, size, shared.folder.partial(hash, size).map_err(no_room)?, Vec::new())),
@@ -175,7 +176,7 @@ impl Arrivals {
     /// Joins the known arrival of that size. Removes one of another size that has no transfers: one of the records
     /// lied.
     fn join_known(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<Arrival>>, StoreFault> {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         if known.left.get(&hash).is_some_and(|left| left.size != size)
             && let Some(left) = known.left.remove(&hash)
         {
@@ -205,7 +206,7 @@ impl Arrivals {
 
     /// Reads what an earlier life left, and keeps what matches the hash.
     fn resume(&self, shared: &Shared, hash: ContentHash, size: u64) -> Option<Arrival> {
-        let left = lock(&self.known).left.get(&hash).cloned()?;
+        let left = self.known.lock().left.get(&hash).cloned()?;
         let read = || {
             let (data, outboard) = shared.folder.open_partial(&left)?;
             let here = Tree { hash, size, outboard: &outboard.file }.verified(&data.file)?;
@@ -216,7 +217,7 @@ impl Arrivals {
 
     /// Ends a transfer. If it was the last one, the arrival is kept only if that saves a later transfer something.
     pub(crate) fn leave(&self, arrival: &Arc<Arrival>, holder: Option<NodeId>) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         let mut state = arrival.state();
         state.transfers -= 1;
         if let Some(place) = state.holders.iter().position(|other| Some(*other) == holder) {
@@ -241,7 +242,7 @@ impl Arrivals {
 
     /// Forgets a payload that is here now or no longer missing. Its transfers go on while it has readers.
     pub(crate) fn forget(&self, hash: ContentHash) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         let (arrival, left) = (known.arriving.remove(&hash), known.left.remove(&hash));
         drop(known);
         if let Some(arrival) = arrival {
@@ -258,7 +259,7 @@ impl Arrivals {
 
     /// Keeps the good parts of a damaged payload for the transfer that fetches it again, unless it is arriving already.
     pub(crate) fn keep(&self, hash: ContentHash, left: Partial) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         let surplus = if known.arriving.contains_key(&hash) { Some(left) } else { known.left.insert(hash, left) };
         drop(known);
         if let Some(surplus) = surplus {
@@ -268,7 +269,7 @@ impl Arrivals {
 
     /// A reader of the payload, if it is arriving.
     pub(crate) fn reader(&self, hash: ContentHash) -> Option<Arriving> {
-        let known = lock(&self.known);
+        let known = self.known.lock();
         let arrival = known.arriving.get(&hash).filter(|arrival| arrival.state().transfers > 0)?;
         Some(Arriving::new(Arc::clone(arrival)))
     }

@@ -11,12 +11,12 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use gossip_cdn_protocol::ContentHash;
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::vault::ObjectName;
 
 /// What was found to be damaged.
@@ -77,31 +77,31 @@ pub(crate) struct Damages {
 impl Damages {
     /// Notes that the copy of a payload is damaged.
     pub(crate) fn note(&self, hash: ContentHash, evidence: Evidence) {
-        let mut noted = lock(&self.noted);
+        let mut noted = self.noted.lock();
         noted.insert(hash, evidence);
         self.any.store(true, Ordering::Release);
     }
 
     /// Whether the copy of that payload was found damaged and still has its rows.
     pub(crate) fn is_noted(&self, hash: ContentHash) -> bool {
-        self.any.load(Ordering::Acquire) && lock(&self.noted).contains_key(&hash)
+        self.any.load(Ordering::Acquire) && self.noted.lock().contains_key(&hash)
     }
 
     /// What is noted. It stays until it is [settled](Self::settle).
     pub(crate) fn noted(&self) -> Noted {
-        if self.any.load(Ordering::Acquire) { lock(&self.noted).clone() } else { Noted::new() }
+        if self.any.load(Ordering::Acquire) { self.noted.lock().clone() } else { Noted::new() }
     }
 
     /// Removes notes that the writer has checked. If the damage was noted again meanwhile, the next read notes it
     /// again.
     pub(crate) fn settle(&self, looked_at: &Noted) {
-        let mut noted = lock(&self.noted);
+        let mut noted = self.noted.lock();
         noted.retain(|hash, _| !looked_at.contains_key(hash));
         self.any.store(!noted.is_empty(), Ordering::Release);
     }
 
     /// Changes or reads the counts.
     pub(crate) fn count<T>(&self, change: impl FnOnce(&mut DamageCounts) -> T) -> T {
-        change(&mut lock(&self.counts))
+        change(&mut self.counts.lock())
     }
 }

@@ -9,12 +9,13 @@
 //! Bounded by the uploads and transfers under way, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
+use parking_lot::{Condvar, Mutex};
 
-use crate::{Booking, Shared, lock};
+use crate::{Booking, Shared};
 
 /// Most payloads that wait for their records. Further ones are queued at once. As many as the writer's queue has
 /// places.
@@ -56,7 +57,7 @@ pub(crate) struct Pins {
 impl Pins {
     /// Lets the bytes of a pinned payload wait for a record that claims them. Gives them back if too many wait.
     pub(crate) fn await_record(&self, hash: ContentHash, bytes: Bytes) -> Result<(), Bytes> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.waiting.len() >= MOST_WAITING || state.waiting_bytes + bytes.len() > WAITING_BYTES {
             return Err(bytes);
         }
@@ -69,17 +70,17 @@ impl Pins {
 
     /// Takes the bytes that waited for the record that is about to be written.
     pub(crate) fn take_waiting(&self, hash: ContentHash) -> Option<Bytes> {
-        lock(&self.state).take_waiting(hash)
+        self.state.lock().take_waiting(hash)
     }
 
     /// The bytes that wait. They go on waiting, because the record of another upload may reach the queue first.
     pub(crate) fn peek_waiting(&self, hash: ContentHash) -> Option<Bytes> {
-        lock(&self.state).waiting.get(&hash).cloned()
+        self.state.lock().waiting.get(&hash).cloned()
     }
 
     /// Condemns a payload that no record claims, unless it is pinned. Returns whether it did.
     pub(crate) fn condemn(&self, hash: ContentHash) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let pinned = state.counts.contains_key(&hash);
         if pinned {
             state.spared.insert(hash);
@@ -93,7 +94,7 @@ impl Pins {
     /// Condemns the files of a payload that has no row or loses it, unless it is pinned: then a good copy may be taking
     /// their names. Returns whether it did.
     pub(crate) fn condemn_files(&self, hash: ContentHash) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let free = !state.counts.contains_key(&hash);
         if free {
             state.condemned.insert(hash);
@@ -102,19 +103,19 @@ impl Pins {
     }
 
     pub(crate) fn is_pinned(&self, hash: ContentHash) -> bool {
-        lock(&self.state).counts.contains_key(&hash)
+        self.state.lock().counts.contains_key(&hash)
     }
 
     /// Notes that a record claims the payload.
     pub(crate) fn claimed(&self, hash: ContentHash) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.spared.remove(&hash);
         state.released.remove(&hash);
     }
 
     /// Ends the collection of these payloads, whether it succeeded or not.
     pub(crate) fn spare(&self, hashes: &[ContentHash]) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for hash in hashes {
             state.condemned.remove(hash);
         }
@@ -123,28 +124,28 @@ impl Pins {
 
     /// Ends all collections.
     pub(crate) fn spare_all(&self) {
-        lock(&self.state).condemned.clear();
+        self.state.lock().condemned.clear();
         self.changed.notify_all();
     }
 
     /// Takes the unclaimed payloads whose last pin went since the last call.
     pub(crate) fn take_released(&self) -> BTreeSet<ContentHash> {
-        std::mem::take(&mut lock(&self.state).released)
+        std::mem::take(&mut self.state.lock().released)
     }
 
     /// Takes over all unclaimed payloads of a reopened store. The writer looks at those without pins next, and at the
     /// others when their pins are dropped.
     pub(crate) fn release_unpinned(&self, unclaimed: Vec<ContentHash>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (spared, released) = unclaimed.into_iter().partition(|hash| state.counts.contains_key(hash));
         (state.spared, state.released) = (spared, released);
     }
 
     /// Blocks while the payload is being collected, at most for a commit and an unlink. The caller must have pinned it.
     pub(crate) fn wait_until_spared(&self, hash: ContentHash) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while state.condemned.contains(&hash) {
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
     }
 }
@@ -159,7 +160,7 @@ pub struct Pin {
 
 impl Pin {
     pub(crate) fn new(shared: &Arc<Shared>, hash: ContentHash) -> Self {
-        *lock(&shared.pins.state).counts.entry(hash).or_default() += 1;
+        *shared.pins.state.lock().counts.entry(hash).or_default() += 1;
         Self { shared: Arc::clone(shared), hash, _booking: None }
     }
 
@@ -171,7 +172,7 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut state = lock(&self.shared.pins.state);
+        let mut state = self.shared.pins.state.lock();
         let Some(count) = state.counts.get_mut(&self.hash) else { return };
         *count -= 1;
         if *count > 0 {
@@ -264,7 +265,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(pins.await_record(hash(2), Bytes::from_static(b"x")), Ok(()), "the same bytes count once");
         }
-        assert_eq!(lock(&pins.state).waiting_bytes, WAITING_BYTES / 2 + 1);
+        assert_eq!(pins.state.lock().waiting_bytes, WAITING_BYTES / 2 + 1);
     }
 
     #[tokio::test]

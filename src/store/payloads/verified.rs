@@ -8,14 +8,14 @@
 //!    when read from the disk.
 //! 2. Forgetting an entry costs another check and nothing else, so the memory is bounded.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use gossip_cdn_protocol::ContentHash;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
 use super::tree::GROUP;
-use crate::lock;
 
 /// Most memory used, in bytes: enough for 65,536 payloads, or for one bit for each group of 1 TiB of them.
 const CAPACITY: u64 = 8 << 20;
@@ -46,13 +46,13 @@ impl Groups {
 
     /// Whether all these groups are verified.
     pub(crate) fn have(&self, mut groups: std::ops::Range<u64>) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         groups.all(|group| state.bit(group).is_some_and(|(word, bit)| *word & bit != 0))
     }
 
     /// Marks these groups as verified. Returns true if all groups of the payload are verified now.
     pub(crate) fn add(&self, groups: std::ops::Range<u64>) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for group in groups {
             let Some((word, bit)) = state.bit(group) else { continue };
             let fresh = *word & bit == 0;
@@ -81,7 +81,7 @@ struct VerifiedWeight;
 
 impl Weighter<ContentHash, Option<Arc<Groups>>> for VerifiedWeight {
     fn weight(&self, _: &ContentHash, groups: &Option<Arc<Groups>>) -> u64 {
-        ENTRY_BYTES + groups.as_ref().map_or(0, |groups| lock(&groups.state).words.len() as u64 * 8)
+        ENTRY_BYTES + groups.as_ref().map_or(0, |groups| groups.state.lock().words.len() as u64 * 8)
     }
 }
 

@@ -2,14 +2,15 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault};
+use parking_lot::Mutex;
 
 use super::{MAX_RECALLS, ObjectName, VaultLink};
-use crate::{Shared, lock, reading, tables};
+use crate::{Shared, reading, tables};
 
 /// Bytes of a reader's first request. Requests double while it reads on.
 const FIRST_WINDOW: usize = 256 << 10;
@@ -29,12 +30,12 @@ pub(crate) struct VaultObject {
 impl Shared {
     /// The object of a payload, if it is vaulted. This makes no request.
     pub(crate) fn object(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<VaultObject>>, StoreFault> {
-        if lock(&self.usage).vault.is_none() {
+        if self.usage.lock().vault.is_none() {
             return Ok(None);
         }
         let Some(serial) = reading(|| Ok(self.view()?.get(tables::VAULTED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
         let link = Arc::clone(self.vault.get().ok_or_else(|| StoreFault("its object store is not attached".to_owned()))?);
-        let (me, name) = (lock(&self.identity).id, ObjectName { hash, serial });
+        let (me, name) = (self.identity.lock().id, ObjectName { hash, serial });
         Ok(Some(Arc::new(VaultObject { link, me, name, size, window: Mutex::default() })))
     }
 }
@@ -42,7 +43,7 @@ impl Shared {
 impl VaultObject {
     /// Asks the porter to bring the file back, unless too many wait for that.
     pub(crate) fn recall(&self) {
-        let mut recalls = lock(&self.link.recalls);
+        let mut recalls = self.link.recalls.lock();
         if recalls.len() < MAX_RECALLS {
             recalls.insert(self.name, self.size);
         }
@@ -65,7 +66,7 @@ impl VaultObject {
 
 impl ReadAt for VaultObject {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let (start, bytes) = &mut *lock(&self.window);
+        let (start, bytes) = &mut *self.window.lock();
         let end = *start + bytes.len() as u64;
         if !(*start..end).contains(&position) {
             let ahead = if position == end { 2 * bytes.len() } else { 0 };

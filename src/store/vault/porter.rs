@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::{ObjectName, Vault, VaultChange, VaultLink};
 use crate::scrub::inspection::Inspection;
-use crate::{Booking, FirstReading, PayloadReader, Pin, Store, lock, reading, tables};
+use crate::{Booking, FirstReading, PayloadReader, Pin, Store, reading, tables};
 
 /// The pause when there is nothing to do.
 const IDLE: Duration = Duration::from_millis(250);
@@ -67,7 +67,7 @@ impl Porter {
         loop {
             let round = self.round(&mut behind).await;
             let pause = round.as_ref().map_or(AGAIN, |has_more| if *has_more { Duration::ZERO } else { IDLE });
-            *lock(&self.link.stuck) = round.err().map(Into::into);
+            *self.link.stuck.lock() = round.err().map(Into::into);
             sleep(pause).await;
         }
     }
@@ -118,7 +118,7 @@ impl Porter {
 
     async fn bring_back(&self) {
         loop {
-            let next = lock(&self.link.recalls).pop_first();
+            let next = self.link.recalls.lock().pop_first();
             let Some((name, size)) = next else {
                 sleep(IDLE).await;
                 continue;

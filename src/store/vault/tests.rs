@@ -18,13 +18,13 @@ struct MemoryVault {
 }
 
 impl MemoryVault {
-    fn reach(&self) -> io::Result<std::sync::MutexGuard<'_, BTreeMap<String, Vec<u8>>>> {
+    fn reach(&self) -> io::Result<parking_lot::MutexGuard<'_, BTreeMap<String, Vec<u8>>>> {
         // From a file, this kind of error means damage.
-        if self.is_away.load(Ordering::Relaxed) { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(lock(&self.objects)) }
+        if self.is_away.load(Ordering::Relaxed) { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(self.objects.lock()) }
     }
 
     fn names(&self) -> Vec<String> {
-        lock(&self.objects).keys().filter(|name| *name != MARKER).cloned().collect()
+        self.objects.lock().keys().filter(|name| *name != MARKER).cloned().collect()
     }
 }
 
@@ -123,14 +123,14 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
 #[tokio::test]
 async fn a_vault_that_is_away_or_seems_empty_confirms_nothing_and_loses_nothing() {
     let scene = Scene::only_vaulted().await;
-    let objects = std::mem::take(&mut *lock(&scene.vault.objects));
+    let objects = std::mem::take(&mut *scene.vault.objects.lock());
     for is_away in [true, false] {
         scene.vault.is_away.store(is_away, Ordering::Relaxed);
         assert!(!scene.fixture.store.is_whole(scene.hash));
         scene.fixture.settle().await;
     }
     assert_eq!(scene.fixture.store.vault_fault(), Some(VaultFault::Unmarked));
-    *lock(&scene.vault.objects) = objects;
+    *scene.vault.objects.lock() = objects;
     scene.porter.look().await.unwrap();
     assert!(scene.reads());
 }
@@ -139,7 +139,7 @@ async fn a_vault_that_is_away_or_seems_empty_confirms_nothing_and_loses_nothing(
 async fn an_object_that_changes_after_a_good_read_is_not_served_and_not_deleted() {
     let scene = Scene::only_vaulted().await;
     assert!(scene.reads());
-    lock(&scene.vault.objects).get_mut(&scene.name().to_string()).unwrap()[500_000] ^= 1;
+    scene.vault.objects.lock().get_mut(&scene.name().to_string()).unwrap()[500_000] ^= 1;
     assert!(scene.fixture.bytes(scene.hash).is_none());
     scene.carry().await;
     assert_eq!((scene.fixture.store.damaged(9).unwrap(), scene.vault.names().len()), (vec![scene.hash], 1));
@@ -222,13 +222,13 @@ async fn a_node_that_takes_another_id_neither_confirms_nor_deletes() {
 async fn spare_files_stay_while_the_bucket_is_empty() {
     let scene = Scene::unsent().await;
     scene.carry().await;
-    let objects = std::mem::take(&mut *lock(&scene.vault.objects));
+    let objects = std::mem::take(&mut *scene.vault.objects.lock());
     assert!(scene.porter.look().await.is_err());
     scene.vault.is_away.store(true, Ordering::Relaxed);
     assert!(scene.porter.look().await.is_err());
     assert!(!scene.squeeze().await && scene.reads());
     scene.vault.is_away.store(false, Ordering::Relaxed);
-    *lock(&scene.vault.objects) = objects;
+    *scene.vault.objects.lock() = objects;
     scene.porter.look().await.unwrap();
     assert!(scene.squeeze().await && scene.reads());
 }

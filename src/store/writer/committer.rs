@@ -23,7 +23,7 @@ use super::settling::{self, Settled, Settling};
 use crate::base::condition::Ailment;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
-use crate::{Identity, Shared, fault, lock, opening, tables, unless_damaged};
+use crate::{Identity, Shared, fault, opening, tables, unless_damaged};
 
 /// Writes the journal, and moves its rows into the tables.
 pub(crate) struct Committer {
@@ -57,14 +57,14 @@ impl Committer {
         self.log(&rows)?;
         self.shared.pins.spare(&outcome.collected);
         self.shared.space.has_cache.store(outcome.usage.can_make_way(), Ordering::Relaxed);
-        (*lock(&self.shared.usage), *lock(&self.shared.identity)) = (outcome.usage, identity);
+        (*self.shared.usage.lock(), *self.shared.identity.lock()) = (outcome.usage, identity);
         Ok(())
     }
 
     fn begin(&self, released: BTreeSet<ContentHash>) -> Result<Batch<'_>, Error> {
         let Shared { recent, database, pins, usage, .. } = &*self.shared;
         let rows = recent.change(self.journal.sequence(), || database.begin_read())?;
-        Ok(Batch::new(rows, pins, lock(usage).clone(), released))
+        Ok(Batch::new(rows, pins, usage.lock().clone(), released))
     }
 
     /// Stops writing after a fault. The last commit can still be read.
@@ -119,17 +119,17 @@ impl Committer {
         let commit = || {
             let (outcome, rows) = self.change(&batch, released, noted)?;
             if !rows.is_empty() {
-                drop(lock(&self.shared.counted).take());
+                drop(self.shared.counted.lock().take());
             }
             self.log(&rows)?;
             Ok(outcome)
         };
         match unless_damaged(commit) {
             Ok(outcome) => {
-                lock(&self.shared.usage).clone_from(&outcome.usage);
+                self.shared.usage.lock().clone_from(&outcome.usage);
                 self.shared.space.has_cache.store(outcome.usage.can_make_way(), Ordering::Relaxed);
                 if let Some(identity) = &outcome.identity {
-                    lock(&self.shared.identity).clone_from(identity);
+                    self.shared.identity.lock().clone_from(identity);
                 }
                 outcome.settled.iter().for_each(|hash| self.shared.arrivals.forget(*hash));
                 self.on_verified(&batch, &outcome);
@@ -171,7 +171,7 @@ impl Committer {
         changes.evict(self.shared.excess(), &self.shared)?;
         // An incarnation that was raised before belongs to the old key.
         if let Some(secret) = key {
-            let papers = lock(&self.shared.identity).papers.clone();
+            let papers = self.shared.identity.lock().papers.clone();
             changes.identify(Identity::new(secret, 1, papers.as_ref(), None))?;
         }
         changes.finish()

@@ -1,17 +1,18 @@
 //! The queue of the store's writer, and its requests.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::wire::record_size;
 use gossip_cdn_protocol::{ContentHash, Persist, StoreFault};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::payloads::pins::Pin;
 use crate::vault::VaultChange;
-use crate::{Store, history, lock};
+use crate::{Store, history};
 
 /// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
 const QUEUE: usize = 2048;
@@ -189,11 +190,11 @@ impl Queue {
 
     /// Closes the queue to new requests. The writer ends when it has committed those it has.
     pub(crate) fn close(&self) {
-        lock(&self.sender).take();
+        self.sender.lock().take();
     }
 
     fn sender(&self) -> Option<mpsc::Sender<Request>> {
-        lock(&self.sender).clone()
+        self.sender.lock().clone()
     }
 }
 

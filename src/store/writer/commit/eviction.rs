@@ -11,7 +11,7 @@ use redb::Error;
 use super::Batch;
 use super::vaulting::ByHash;
 use crate::space::SpaceState;
-use crate::{INLINE_MAX, Shared, lock, tables};
+use crate::{INLINE_MAX, Shared, tables};
 
 /// The hand passes at most so many payloads in a commit. In the second half of them it spares none.
 const MAX_PASSED: usize = 2048;
@@ -44,7 +44,7 @@ impl Batch<'_> {
             if bytes == 0 {
                 break;
             }
-            let mut hand = lock(&space.hand);
+            let mut hand = space.hand.lock();
             let ahead = self.rows.range(table, (Bound::Excluded(&*hand), Bound::Unbounded))?;
             let Some((hash, size)) = ahead.chain(self.rows.range(table, ..)?).next().transpose()? else { break };
             let (hash, size) = (ContentHash(*hash.value()), size.value());
