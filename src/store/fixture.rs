@@ -7,6 +7,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::item::ItemHasher;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp, StoreFault, Version};
+use proptest::test_runner::{Config, FileFailurePersistence};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use uuid::Uuid;
@@ -17,6 +18,11 @@ pub(super) const CLUSTER: &str = "test";
 
 pub(super) fn options() -> Options {
     Options::small(CLUSTER, [7; 32])
+}
+
+/// The configuration of a property test. Seeds that failed are saved inside this crate; the default is beside it.
+pub(super) fn cases(cases: u32) -> Config {
+    Config { cases, ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel("store/proptest-regressions")) }
 }
 
 /// A store whose writer runs until the fixture is dropped.

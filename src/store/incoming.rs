@@ -744,7 +744,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
+        #![proptest_config(crate::fixture::cases(8))]
 
         /// However transfers begin, lie, die and are restarted: every byte is kept once, no wrong byte is ever kept,
         /// and the payload ends up whole.

@@ -350,7 +350,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(300))]
+        #![proptest_config(crate::fixture::cases(300))]
         /// Appends, restarts, turns, and crashes in the middle of an append, which leave any of its blocks on disk. The
         /// next life continues behind what it found, or begins anew if the tables have it.
         #[test]

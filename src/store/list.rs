@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn strange_cursors_are_refused_or_harmless() {
         let fixture = Fixture::new();
-        proptest!(ProptestConfig::with_cases(64), |(bytes in prop::collection::vec(any::<u8>(), 0..40), letter in prop::sample::select(b"nmidcx".to_vec()), text in ".{0,20}")| {
+        proptest!(crate::fixture::cases(64), |(bytes in prop::collection::vec(any::<u8>(), 0..40), letter in prop::sample::select(b"nmidcx".to_vec()), text in ".{0,20}")| {
             let forged = URL_SAFE_NO_PAD.encode([&[letter], &bytes[..]].concat());
             for after in [forged, text.clone()] {
                 let live = [Order::Newest, Order::Name, Order::Id].map(query);

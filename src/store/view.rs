@@ -435,7 +435,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(400))]
+        #![proptest_config(crate::fixture::cases(400))]
 
         #[test]
         fn a_view_is_what_was_committed_when_it_began_wherever_the_rows_are(deeds in prop::collection::vec(deed(), 1..60)) {
@@ -608,7 +608,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
+        #![proptest_config(crate::fixture::cases(16))]
 
         #[test]
         fn after_a_crash_at_any_moment_readers_see_what_they_saw(steps in prop::collection::vec(step(), 1..12)) {

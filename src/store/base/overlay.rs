@@ -102,7 +102,7 @@ mod tests {
     const PAGE: usize = 4096;
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(200))]
+        #![proptest_config(crate::fixture::cases(200))]
         #[test]
         fn it_reads_as_a_file_that_was_written_and_the_file_below_stays(
             below in prop::collection::vec(any::<u8>(), 0..3 * PAGE),

@@ -263,7 +263,7 @@ fn check_store(store: &Store, model: &MemoryHistory) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1000))]
+    #![proptest_config(crate::fixture::cases(1000))]
     /// Some of the rows are in the tables, the others in memory.
     #[test]
     fn every_commit_reads_as_the_model(steps in steps(), settles in 1..9usize) {
@@ -295,7 +295,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4))]
+    #![proptest_config(crate::fixture::cases(4))]
     #[test]
     fn the_disk_reads_as_the_model_whenever_it_is_opened_again(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -328,6 +328,7 @@ proptest! {
 }
 
 proptest! {
+    #![proptest_config(crate::fixture::cases(256))]
     /// Tests rows with some bytes changed, inserted or removed, and random bytes.
     #[test]
     fn any_bytes_are_a_row_that_reads_back_or_an_error(

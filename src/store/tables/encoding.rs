@@ -239,6 +239,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::fixture::cases(256))]
         #[test]
         fn a_record_reads_back_as_it_was_written(versions in prop::collection::vec(version(), 0..5), state in any::<u64>()) {
             let record = Record::from(versions);

@@ -711,7 +711,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(4000))]
+        #![proptest_config(crate::fixture::cases(4000))]
         #[test]
         fn indexes_claims_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
             let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
