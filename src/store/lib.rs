@@ -27,6 +27,7 @@
 //! | `payloads` | reads payloads; `tree`: their hash trees; `pins`: payloads that must not be collected; `hot`: a memory cache of files that are read often; `verified`: payloads that were checked since the start; `damage`: copies that failed the check |
 //! | `space`, `copies` | the bytes that the node gives, and its cache; what placement reads |
 //! | `vault` | an object store behind the disk; `porter`: sends, recalls and deletes; `object`: reads |
+//! | `queries` | what the protocol core reads |
 //! | `history` | messages: what is kept, decided and delivered |
 //! | `list`, `objects` | pages of blobs, and of the keys in a bucket |
 //! | `scrub` | reads and checks everything at intervals; `inspection`: checks one payload |
@@ -45,6 +46,7 @@ mod multipart;
 mod objects;
 mod opening;
 mod payloads;
+mod queries;
 mod reserve;
 mod scrub;
 mod space;
@@ -56,7 +58,6 @@ mod writer;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -64,24 +65,16 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::admission::{Credentials, Enrolment, Papers};
-use gossip_cdn_protocol::conditional::{Decision, Subject};
-use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey};
+use gossip_cdn_protocol::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names, Space};
-use gossip_cdn_protocol::placement::layout::{Layout, NetworkSettings};
-use gossip_cdn_protocol::records::first_key;
 use gossip_cdn_protocol::signing::SecretKey;
-use gossip_cdn_protocol::sketch::SketchHasher;
-use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::summary::Summary;
 use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreFault};
 use parking_lot::Mutex;
 use redb::Error;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use uuid::Uuid;
 
 pub use base::condition::Ailment;
 pub use folder::OpenError;
@@ -111,8 +104,7 @@ use payloads::damage::{Damages, Evidence, Noted};
 use payloads::hot::Hot;
 use payloads::pins::Pins;
 use payloads::verified::Verified;
-use tables::{encoding, rows};
-use view::{Found, Recent, View};
+use view::{Recent, View};
 use writer::queue::{PayloadRow, Queue, Request};
 
 /// Largest payload kept inside the database, in bytes. Larger ones are files. The database rounds the size of key,
@@ -522,144 +514,6 @@ impl Moment {
     }
 }
 
-impl gossip_cdn_protocol::Store for Store {
-    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault> {
-        reading(|| {
-            self.shared
-                .view()?
-                .get(tables::DECISIONS, &tables::subject_bytes(subject))?
-                .map(|row| tables::from_json(row.value()))
-                .transpose()
-        })
-    }
-
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
-        reading(|| self.shared.view()?.meta(tables::LEDGER)).map(Option::unwrap_or_default)
-    }
-
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
-        reading(|| self.shared.view()?.record(key))
-    }
-
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
-        let end = |blob| tables::key_bytes(RecordKey { hash, blob: BlobId(blob) });
-        let (first, last) = (end(Uuid::nil()), end(Uuid::max()));
-        reading(|| {
-            let view = self.shared.view()?;
-            let rows = view.range(tables::RECORDS, &first..=&last)?;
-            rows.map(|row| Ok(tables::key_of(row?.0.value()))).collect()
-        })
-    }
-
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
-        let from = tables::key_bytes(from);
-        reading(|| {
-            let view = self.shared.view()?;
-            let found = view.range(tables::RECORDS, &from..)?;
-            let item =
-                |(key, row): (Found<&[u8; 24]>, Found<&[u8]>)| Ok((tables::key_of(key.value()), rows::item(key.value(), row.value())?));
-            found.take(limit).map(|row| row.and_then(item)).collect()
-        })
-    }
-
-    fn count(&self, _: &SketchHasher) -> Result<Summary, StoreFault> {
-        // The opening counted all records already: do not read them twice.
-        let counted = self.shared.counted.lock().take();
-        let look = || Ok(rows::check(|| self.shared.view(), &self.shared.hasher)?.summary);
-        counted.map_or_else(|| reading(look), Ok)
-    }
-
-    fn records(&self, from: RecordKey, limit: usize, budget: usize) -> Result<Vec<(RecordKey, Record)>, StoreFault> {
-        let from = tables::key_bytes(from);
-        reading(|| {
-            let view = self.shared.view()?;
-            let (mut records, mut bytes) = (Vec::new(), 0);
-            for row in view.range(tables::RECORDS, &from..)?.take(limit) {
-                let (key, row) = row?;
-                records.push((tables::key_of(key.value()), encoding::record_of(row.value())?));
-                bytes += row.value().len();
-                if bytes >= budget {
-                    break;
-                }
-            }
-            Ok(records)
-        })
-    }
-
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
-        self.shared.holds(hash)
-    }
-
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault> {
-        let start = after.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
-        reading(|| {
-            let view = self.shared.view()?;
-            let mut missing = Vec::new();
-            for row in view.range(tables::MISSING, (start, Bound::Unbounded))?.take(limit) {
-                let (hash, row) = row?;
-                let (size, key) = row.value();
-                missing.push(Missing { hash: ContentHash(*hash.value()), size, key: tables::key_of(key) });
-            }
-            Ok(missing)
-        })
-    }
-
-    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
-        let from = tables::key_bytes(first_key(from));
-        reading(|| self.shared.view()?.naming(hash, from)?.take(limit).map(|key| Ok(tables::key_of(&key?))).collect())
-    }
-
-    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
-        if self.shared.damages.is_noted(hash) { Ok(None) } else { reading(|| self.shared.view()?.copy(hash)) }
-    }
-
-    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault> {
-        reading(|| self.shared.view()?.names(hash))
-    }
-
-    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
-        reading(|| self.shared.view()?.claimed(after, limit))
-    }
-
-    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
-        reading(|| self.shared.view()?.range(tables::DAMAGED, ..)?.take(limit).map(|row| Ok(ContentHash(*row?.0.value()))).collect())
-    }
-
-    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault> {
-        Ok(self.shared.arrivals.has_begun(hash) || reading(|| self.shared.view()?.awaits(hash))?)
-    }
-
-    fn published(&self, guest: OwnerId) -> u64 {
-        self.shared.usage.lock().published.get(&guest).copied().unwrap_or(0)
-    }
-
-    fn space(&self) -> Space {
-        self.shared.space()
-    }
-
-    fn layout(&self) -> Result<Layout, StoreFault> {
-        let older = || Layout { settings: Some(NetworkSettings::default()), ..Layout::default() };
-        Ok(reading(|| self.shared.view()?.meta(tables::LAYOUT))?.unwrap_or_else(older))
-    }
-
-    fn payload_bytes(&self) -> Result<u64, StoreFault> {
-        Ok(self.usage().payload_bytes)
-    }
-
-    fn has_room(&self, records: usize) -> bool {
-        self.shared.has_room(records)
-    }
-
-    fn is_behind(&self) -> bool {
-        let Shared { queue, is_settling, unsettled, .. } = &*self.shared;
-        queue.is_behind() || is_settling.load(Ordering::Relaxed) && unsettled.load(Ordering::Relaxed) > journal::BEHIND
-    }
-
-    fn history(&self) -> &dyn gossip_cdn_protocol::history::disk::HistoryStore {
-        self
-    }
-}
-
 impl Shared {
     /// Notes that the copy of a payload is damaged. The payload is no longer here for readers, and the next commit
     /// removes its rows.
@@ -720,6 +574,7 @@ fn fault(error: Error) -> StoreFault {
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_protocol::item::KeyHash;
     use gossip_cdn_protocol::records::{first_key, next_key};
     use gossip_cdn_protocol::{Content, MemberState, PublicKey, Store as _};
 
