@@ -85,7 +85,7 @@ impl Fixture {
     }
 
     /// Waits until everything queued before is committed and its files are unlinked.
-    pub(super) async fn settle(&self) {
+    pub(super) async fn drain(&self) {
         // The writer takes the second change only when it is done with the first.
         self.persist(&[]).await;
         self.persist(&[]).await;

@@ -175,14 +175,14 @@ impl Incoming {
         // This runs to its end on the blocking pool, so that a caller who gives up leaves nothing half done.
         let durable = spawn_blocking(move || {
             // After a failure only one of the two files may have its final name. The next transfer begins anew.
-            let settled = self.settle().inspect_err(|_| self.shared.arrivals.forget(self.arrival.hash));
-            *placed = settled.is_ok();
-            settled
+            let result = self.make_durable().inspect_err(|_| self.shared.arrivals.forget(self.arrival.hash));
+            *placed = result.is_ok();
+            result
         });
         durable.await.map_err(io::Error::other)?
     }
 
-    fn settle(&self) -> Result<(), PutFault> {
+    fn make_durable(&self) -> Result<(), PutFault> {
         let Self { shared, arrival, .. } = self;
         let (hash, size) = (arrival.hash, arrival.size);
         let mut row = PayloadRow { hash, size, inline: None, is_cache: shared.space.is_for_cache(hash), _pin: Pin::new(shared, hash) };
@@ -555,7 +555,7 @@ mod tests {
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
         let stranger = holder.upload(&self::bytes(SIZE, 2)).await;
-        holder.settle().await;
+        holder.drain().await;
         for hash in [hash, stranger.hash] {
             let incoming = begin(&node, hash, SIZE);
             part(&incoming).receive(&half(&holder, hash)[..]).unwrap_err();

@@ -369,15 +369,15 @@ mod tests {
                     appended.clear();
                 }
                 // The database is about to have everything before this sequence.
-                let mut settling = None;
+                let mut checkpoint = None;
                 for (length, step) in steps {
                     let body = vec![journal.sequence().to_be_bytes()[7]; length];
                     if step == 0 && journal.turn() {
-                        settling = Some(journal.sequence());
-                    } else if step == 3 && settling.is_some() {
+                        checkpoint = Some(journal.sequence());
+                    } else if step == 3 && checkpoint.is_some() {
                         // The database also takes what the other half begins with.
-                        settling = Some(journal.sequence());
-                    } else if step == 1 && let Some(until) = settling.take() {
+                        checkpoint = Some(journal.sequence());
+                    } else if step == 1 && let Some(until) = checkpoint.take() {
                         journal.release(until);
                         appended.drain(..usize::try_from(until - database).unwrap());
                         database = until;
@@ -385,7 +385,7 @@ mod tests {
                         database = journal.sequence();
                         journal.restart();
                         appended.clear();
-                        settling = None;
+                        checkpoint = None;
                     } else {
                         appended.push(body);
                     }

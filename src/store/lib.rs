@@ -21,7 +21,7 @@
 //! | `tables` | names, keys and values of the tables; `encoding`: records as bytes; `indexes`: behind the lists of blobs; `rows`: finds and removes damaged ones |
 //! | `journal` | the write-ahead log: rows that are durable before the tables have them |
 //! | `view` | tables and journal read as one; `memtable`: the rows that only the journal has |
-//! | `writer` | requests wait in `queue`, become rows in `commit` and durable batches in `committer`; `settling`: moves rows from the journal into the tables |
+//! | `writer` | requests wait in `queue`, become rows in `commit` and durable batches in `committer`; `checkpoint`: moves rows from the journal into the tables |
 //! | `upload`, `multipart` | payloads from clients, whole and in parts |
 //! | `incoming` | large payloads on their way from peers; `arrivals`: which of their bytes are here; `arriving`: their readers |
 //! | `payloads` | reads payloads; `tree`: their hash trees; `pins`: payloads that must not be collected; `hot`: a memory cache of files that are read often; `verified`: payloads that were checked since the start; `damage`: copies that failed the check |
@@ -280,9 +280,9 @@ struct Shared {
     space: space::SpaceState,
     vault: OnceLock<Arc<vault::VaultLink>>,
     /// Bytes that the journal has and the tables do not.
-    unsettled: AtomicU64,
-    /// Whether a background thread is putting some of them into the tables.
-    is_settling: AtomicBool,
+    journal_backlog: AtomicU64,
+    /// Whether a background checkpoint is running.
+    is_checkpointing: AtomicBool,
     /// How often the store was reopened since the start. Requests queued in one life are not written in a later one.
     lives: AtomicU64,
     hasher: ItemHasher,

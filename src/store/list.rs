@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn conflicts_are_found_among_any_number_of_blobs_and_go_when_they_are_settled() {
+    async fn conflicts_are_found_among_any_number_of_blobs_and_go_when_they_are_resolved() {
         let fixture = seven_blobs().await;
         let conflicts = ListQuery { which: Which::Conflicts, ..query(Order::Newest) };
         let versions = |n| fixture.store.blob(blob(n)).unwrap().unwrap();

@@ -76,8 +76,8 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         verified: Verified::default(),
         damages,
         opened: tokio::time::Instant::now(),
-        unsettled: bytes.into(),
-        is_settling: false.into(),
+        journal_backlog: bytes.into(),
+        is_checkpointing: false.into(),
         usage: Mutex::new(usage.unwrap_or_default()),
         recent,
         counted: Mutex::new(Some(summary)),
@@ -114,7 +114,7 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     let FolderContent { journal, bytes, recent, damaged, summary } =
         unless_damaged(|| find(folder, &database, &shared.options, &shared.hasher))?;
     shared.recent.restart(recent);
-    shared.unsettled.store(bytes, Ordering::Relaxed);
+    shared.journal_backlog.store(bytes, Ordering::Relaxed);
     base.put(database);
     shared.damages.count(|counts| counts.records += damaged as u64);
     *shared.counted.lock() = Some(summary);
@@ -455,7 +455,7 @@ mod tests {
         for seed in 4..7 {
             under_way.write(noise(1 << 20, seed).into()).await.unwrap();
         }
-        fixture.settle().await;
+        fixture.drain().await;
         let rowless = ContentHash::of(b"rowless");
         std::fs::write(fixture.store.shared.folder.payload(rowless), b"rowless").unwrap();
         std::fs::write(fixture.store.shared.folder.outboard(rowless), b"").unwrap();

@@ -362,7 +362,7 @@ mod tests {
 
     async fn assert_missing(fixture: &Fixture, hash: ContentHash) {
         assert!(fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap(), "it counts as missing at once");
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap());
         assert_eq!(fixture.store.missing(None, 9).unwrap().iter().map(|missing| missing.hash).collect::<Vec<_>>(), [hash]);
         assert_eq!((fixture.store.usage().damaged, fixture.store.usage().payload_bytes), (1, 0));
@@ -470,7 +470,7 @@ mod tests {
             let deleted = write(&fixture.store.blob(blob(n)).unwrap().unwrap(), 1, 9, gossip_cdn_protocol::Content::Tombstone);
             fixture.persist(&[(blob(n), &deleted)]).await;
         }
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.files("payloads").is_empty());
     }
 
@@ -510,7 +510,7 @@ mod tests {
         // A client uploads the same bytes before the damage is found. The damage concerns the old file.
         let stored = fixture.upload(&bytes).await;
         assert!(matches!(first.read(0, 1), Err(ReadFault::Damaged)));
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes) && fixture.store.usage().damaged == 0);
         drop(stored);
         // While the payload is pinned, nothing is unlinked.
@@ -521,7 +521,7 @@ mod tests {
         assert_eq!(fixture.files("payloads").len(), 1);
         drop(fixture.upload(&bytes).await);
         drop(pin);
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash) == Some(bytes));
     }
 }

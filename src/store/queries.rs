@@ -149,8 +149,8 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn is_behind(&self) -> bool {
-        let Shared { queue, is_settling, unsettled, .. } = &*self.shared;
-        queue.is_behind() || is_settling.load(Ordering::Relaxed) && unsettled.load(Ordering::Relaxed) > journal::BEHIND
+        let Shared { queue, is_checkpointing, journal_backlog, .. } = &*self.shared;
+        queue.is_behind() || is_checkpointing.load(Ordering::Relaxed) && journal_backlog.load(Ordering::Relaxed) > journal::BEHIND
     }
 
     fn history(&self) -> &dyn gossip_cdn_protocol::history::disk::HistoryStore {

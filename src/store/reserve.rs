@@ -74,7 +74,7 @@ impl Shared {
     /// or the disk cannot be asked: then a write fails when the disk is full.
     fn spare(&self) -> u64 {
         let Some(disk) = self.disk().ok().filter(|disk| disk.reserve > 0) else { return u64::MAX };
-        let owed = self.unsettled.load(Ordering::Relaxed).saturating_mul(GROWTH);
+        let owed = self.journal_backlog.load(Ordering::Relaxed).saturating_mul(GROWTH);
         disk.free.saturating_sub(disk.reserve).saturating_sub(owed)
     }
 }

@@ -251,12 +251,12 @@ mod tests {
         for size in [10, 100_000] {
             let fixture = Fixture::new();
             let stored = fixture.upload(&noise(size, 1)).await;
-            fixture.settle().await;
+            fixture.drain().await;
             let is_large = size > INLINE_MAX;
             assert_eq!(fixture.store.usage().payload_bytes, if is_large { size as u64 } else { 0 }, "a small one only waits");
             let hash = stored.hash;
             drop(stored);
-            fixture.settle().await;
+            fixture.drain().await;
             assert!(fixture.bytes(hash).is_none());
             assert_eq!(fixture.store.usage(), super::super::Usage::default());
             assert!(fixture.files("payloads").is_empty());
@@ -290,7 +290,7 @@ mod tests {
         let record = write(&Record::default(), 1, 5, content(&bytes, None));
         fixture.persist(&[(blob(1), &record)]).await;
         drop((one, two));
-        fixture.settle().await;
+        fixture.drain().await;
         assert_eq!((fixture.store.usage().payloads, fixture.files("payloads").len()), (1, 1));
         assert!(fixture.bytes(ContentHash::of(&bytes)) == Some(bytes));
     }

@@ -546,7 +546,7 @@ mod tests {
             Step::Delete => fixture.persist(&[(blob(n), &write(&known, 3, 5, Content::Tombstone))]).await,
             Step::Settle => fixture.fill_tables().await,
         }
-        fixture.settle().await;
+        fixture.drain().await;
     }
 
     /// Everything that readers can ask for.

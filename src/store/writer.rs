@@ -5,10 +5,10 @@
 //! 2. After a fault, the batch and all requests behind it fail with that fault. Requests that were queued before the
 //!    store is reopened are not written afterwards.
 
+pub(super) mod checkpoint;
 pub(super) mod commit;
 pub(super) mod committer;
 pub(super) mod queue;
-pub(super) mod settling;
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl Writer {
             }
         }
         // After a fault the rows stay in the journal, where the next opening finds them.
-        if self.committer.fault.is_some() { Ok(()) } else { unless_damaged(|| self.committer.settle()).map_err(fault) }
+        if self.committer.fault.is_some() { Ok(()) } else { unless_damaged(|| self.committer.checkpoint()).map_err(fault) }
     }
 
     /// Collects queued requests, as many as fit into one batch.
@@ -232,7 +232,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut writer) = Store::open(dir.path(), options()).unwrap();
         join(&store, &mut writer).await;
-        writer.committer.settle().unwrap();
+        writer.committer.checkpoint().unwrap();
         let record = write(&Record::default(), 1, 5, content(b"a", None));
         let subject = Subject { history: store.identity().id, blob: blob(1), request: None };
         let all = Persist {
@@ -282,9 +282,9 @@ mod tests {
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
         assert_eq!(store.commits(), 3, "into the journal");
-        writer.committer.settle().unwrap();
+        writer.committer.checkpoint().unwrap();
         assert_eq!(store.commits(), 4, "and from there into the tables");
-        writer.committer.settle().unwrap();
+        writer.committer.checkpoint().unwrap();
         assert_eq!(store.commits(), 4);
     }
 
@@ -418,7 +418,7 @@ mod tests {
             assert_eq!(store.blob(blob(1)).unwrap(), Some(record.clone()));
             assert_eq!(super::super::fixture::bytes(store, stored.hash), Some(bytes.clone()));
         }
-        writer.committer.settle().unwrap();
+        writer.committer.checkpoint().unwrap();
         assert!(writer.committer.journal.bodies().unwrap().is_empty() && store.commits() == 3);
         assert_eq!((store.blob(blob(1)).unwrap(), store.usage()), (Some(record), crashed.store.usage()));
     }
@@ -461,7 +461,7 @@ mod tests {
         let crashes = [(); 2].map(|()| tempfile::tempdir().unwrap());
         copy_dir(dir.path(), crashes[0].path());
         drop(held);
-        writer.committer.await_settled().unwrap();
+        writer.committer.await_checkpoint().unwrap();
         copy_dir(dir.path(), crashes[1].path());
         assert!(!writer.committer.journal.has_full_half() && !writer.committer.journal.is_empty());
         for crashed in crashes.map(|crash| Fixture::at(crash).unwrap()) {
@@ -503,9 +503,9 @@ mod tests {
             keep(&store, 1).await;
             write_queued(&mut writer);
             // Rows that arrived while the tables took earlier ones are due when the tables have those.
-            writer.committer.await_settled().unwrap();
+            writer.committer.await_checkpoint().unwrap();
             writer.write(vec![Request::Wake]);
-            writer.committer.await_settled().unwrap();
+            writer.committer.await_checkpoint().unwrap();
             assert_eq!(!writer.committer.journal.is_empty(), is_kept);
         }
     }

@@ -87,14 +87,14 @@ impl Damages {
         self.any.load(Ordering::Acquire) && self.noted.lock().contains_key(&hash)
     }
 
-    /// What is noted. It stays until it is [settled](Self::settle).
+    /// What is noted. It stays until it is [cleared](Self::clear).
     pub(crate) fn noted(&self) -> Noted {
         if self.any.load(Ordering::Acquire) { self.noted.lock().clone() } else { Noted::new() }
     }
 
     /// Removes notes that the writer has checked. If the damage was noted again meanwhile, the next read notes it
     /// again.
-    pub(crate) fn settle(&self, looked_at: &Noted) {
+    pub(crate) fn clear(&self, looked_at: &Noted) {
         let mut noted = self.noted.lock();
         noted.retain(|hash, _| !looked_at.contains_key(hash));
         self.any.store(!noted.is_empty(), Ordering::Release);

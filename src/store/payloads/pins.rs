@@ -210,11 +210,11 @@ mod tests {
         let first = write(&Record::default(), 1, 5, content(&bytes, None));
         fixture.persist(&[(blob(1), &first)]).await;
         fixture.persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))]).await;
-        fixture.settle().await;
+        fixture.drain().await;
         let Some(PayloadReader::File { file, size }) = fixture.store.payload(stored.hash).unwrap() else { panic!("it is pinned") };
         let hash = stored.hash;
         drop(stored);
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash).is_none() && fixture.files("payloads").is_empty());
         assert!(read(&file, size) == bytes, "who has it open reads on");
     }
@@ -227,12 +227,12 @@ mod tests {
         let again = Pin::new(&fixture.store.shared, stored.hash);
         let hash = stored.hash;
         drop(stored);
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash).is_some());
         let record = write(&Record::default(), 1, 5, content(&bytes, None));
         fixture.persist(&[(blob(1), &record)]).await;
         drop(again);
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash).is_some(), "and a record claims it now");
     }
 

@@ -31,7 +31,7 @@ use crate::writer::commit::Batch;
 use crate::{Usage, opening};
 
 /// Most threads that check rows. A guess: more would wait for the same disk. Only these threads and that of
-/// [`crate::writer::settling`] are not created by the node's `app` module. They end before the check returns.
+/// [`crate::writer::checkpoint`] are not created by the node's `app` module. They end before the check returns.
 const MOST_THREADS: u8 = 8;
 /// How many records are processed before the rows that follow from them are written.
 const AT_ONCE: usize = 10_000;
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(fixture.store.usage(), usage);
         // The record claims its payload again, and releases it when the blob is deleted.
         fixture.persist(&[(blob(1), &write(&records[1], 1, 500, Content::Tombstone))]).await;
-        fixture.settle().await;
+        fixture.drain().await;
         assert_eq!(fixture.bytes(ContentHash::of(&bytes(1))), None);
     }
 

@@ -79,14 +79,14 @@ impl Scene {
     }
 
     async fn carry(&self) {
-        self.fixture.settle().await;
+        self.fixture.drain().await;
         self.porter.round(&mut None).await.unwrap();
     }
 
     /// Asks for all the space. Returns whether the file went.
     async fn squeeze(&self) -> bool {
         drop(self.fixture.store.book(ContentHash([0; 32]), SPACE, false).await);
-        self.fixture.settle().await;
+        self.fixture.drain().await;
         !self.fixture.store.shared.folder.payload(self.hash).exists()
     }
 
@@ -127,7 +127,7 @@ async fn a_vault_that_is_away_or_seems_empty_confirms_nothing_and_loses_nothing(
     for is_away in [true, false] {
         scene.vault.is_away.store(is_away, Ordering::Relaxed);
         assert!(!scene.fixture.store.is_whole(scene.hash));
-        scene.fixture.settle().await;
+        scene.fixture.drain().await;
     }
     assert_eq!(scene.fixture.store.vault_fault(), Some(VaultFault::Unmarked));
     *scene.vault.objects.lock() = objects;
@@ -154,7 +154,7 @@ async fn file_and_object_stand_in_for_each_other() {
     scene.carry().await;
     std::fs::write(scene.fixture.store.shared.folder.payload(scene.hash), vec![0; SIZE]).unwrap();
     assert!(!scene.fixture.store.is_whole(scene.hash));
-    scene.fixture.settle().await;
+    scene.fixture.drain().await;
     assert!(scene.reads());
 }
 
@@ -186,7 +186,7 @@ async fn both_queues_outlive_a_crash() {
     let (scene, other) = (Scene::only_vaulted().await, noise(100_000, 2));
     scene.delete().await;
     publish(&scene.fixture, 2, &other).await;
-    scene.fixture.settle().await;
+    scene.fixture.drain().await;
     let after = scene.fixture.after_a_crash();
     after.store.attach(Arc::<MemoryVault>::clone(&scene.vault)).await.unwrap().round(&mut None).await.unwrap();
     assert!(matches!(&scene.vault.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string())));

@@ -64,7 +64,7 @@ pub(crate) struct Outcome {
     /// The new identity of this node, if it changed.
     pub(crate) identity: Option<Identity>,
     /// Payloads that arrived, or are no longer missing.
-    pub(crate) settled: Vec<ContentHash>,
+    pub(crate) resolved: Vec<ContentHash>,
     /// Payloads that were collected.
     pub(crate) collected: Vec<ContentHash>,
     /// Collected payloads that have files.
@@ -266,7 +266,7 @@ impl<'pins> Batch<'pins> {
             }
             None => {
                 self.rows.remove(tables::MISSING, &hash.0);
-                self.outcome.settled.push(hash);
+                self.outcome.resolved.push(hash);
                 self.forget_damage(hash)?;
             }
         }
@@ -308,7 +308,7 @@ impl<'pins> Batch<'pins> {
     /// Adds a payload whose bytes are here.
     pub(crate) fn payload(&mut self, hash: ContentHash, size: u64, inline: Option<&Bytes>) -> Result<(), Error> {
         self.candidates.insert(hash);
-        self.outcome.settled.push(hash);
+        self.outcome.resolved.push(hash);
         let is_here = self.is_here(hash)?;
         if let Some(bytes) = inline {
             let same = is_here && self.rows.get(tables::INLINE, &hash.0)?.is_some_and(|row| row.value() == bytes);
@@ -470,17 +470,17 @@ mod tests {
         fixture.persist(&[(blob(1), &second)]).await;
         let third = write(&second, 2, 7, content(&newest, None));
         fixture.persist(&[(blob(1), &third)]).await;
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash(&old)).is_some());
         assert_eq!(fixture.store.missing(None, 9).unwrap().iter().map(|missing| missing.hash).collect::<Vec<_>>(), [hash(&newest)]);
         // The bytes of the second version cover nothing any more, and are not kept.
         let stored = fixture.upload(&newer).await;
         drop(stored);
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash(&newer)).is_none() && fixture.bytes(hash(&old)).is_some());
         let fixture = fixture.reopened();
         fixture.store.put_verified(hash(&newest), newest.clone().into()).await.unwrap();
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(hash(&old)).is_none() && fixture.files("payloads").is_empty());
         assert!(fixture.bytes(hash(&newest)) == Some(newest));
     }
@@ -519,10 +519,10 @@ mod tests {
         record.merge(&write(&b, 2, 8, content(b"here", None)));
         fixture.persist(&[(blob(1), &record)]).await;
         drop(stored);
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(ContentHash::of(b"same")).is_some(), "the first sibling is covered by bytes that are not here");
         fixture.store.put_verified(ContentHash::of(b"elsewhere"), b"elsewhere".to_vec().into()).await.unwrap();
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(ContentHash::of(b"same")).is_none());
     }
 
@@ -539,7 +539,7 @@ mod tests {
             assert!(fixture.bytes(ContentHash::of(b"old")).is_some());
         }
         fixture.store.put_verified(ContentHash::of(b"newest"), b"newest".to_vec().into()).await.unwrap();
-        fixture.settle().await;
+        fixture.drain().await;
         assert!(fixture.bytes(ContentHash::of(b"old")).is_none());
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A batch becomes rows. They are appended to the journal with one synchronous write, and are then read from memory.
 //! When one half of the journal is full, the tables take its rows while the other half is written
-//! ([`super::settling`]).
+//! ([`super::checkpoint`]).
 //!
 //! 1. A request is answered only after its batch is on disk and readers see it.
 //! 2. After a fault nothing more is written, until a caller reopens the store ([`crate::Store::reopen`]).
@@ -17,9 +17,9 @@ use std::sync::atomic::Ordering;
 use gossip_cdn_protocol::{ContentHash, StoreFault};
 use redb::Error;
 
+use super::checkpoint::{self, Checkpoint, Checkpointed};
 use super::commit::{Batch, Damaged, Outcome};
 use super::queue::{Request, answer};
-use super::settling::{self, Settled, Settling};
 use crate::base::condition::Ailment;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
@@ -31,13 +31,13 @@ pub(crate) struct Committer {
     pub(crate) journal: Journal,
     /// The fault after which nothing is written any more.
     pub(crate) fault: Option<StoreFault>,
-    settling: Option<Settling>,
+    checkpoint: Option<Checkpoint>,
 }
 
 impl Committer {
     /// Continues at the end of the journal.
     pub(crate) fn new(shared: Arc<Shared>, journal: Journal) -> Self {
-        Self { shared, journal, fault: None, settling: None }
+        Self { shared, journal, fault: None, checkpoint: None }
     }
 
     /// Makes the first commit of a life, with the identity of this node. No record claims the payloads in `released`.
@@ -69,7 +69,7 @@ impl Committer {
 
     /// Stops writing after a fault. The last commit can still be read.
     pub(crate) fn fail(&mut self, error: &Error) {
-        if let Err(error) = self.await_settled() {
+        if let Err(error) = self.await_checkpoint() {
             tracing::debug!(%error, "moving rows of the journal into the tables failed too");
         }
         let shared = &self.shared;
@@ -82,7 +82,7 @@ impl Committer {
     }
 
     pub(crate) fn reopen(&mut self) -> Result<(), StoreFault> {
-        if let Err(error) = self.await_settled() {
+        if let Err(error) = self.await_checkpoint() {
             self.fail(&error);
         }
         match self.open_again() {
@@ -131,9 +131,9 @@ impl Committer {
                 if let Some(identity) = &outcome.identity {
                     self.shared.identity.lock().clone_from(identity);
                 }
-                outcome.settled.iter().for_each(|hash| self.shared.arrivals.forget(*hash));
+                outcome.resolved.iter().for_each(|hash| self.shared.arrivals.forget(*hash));
                 self.on_verified(&batch, &outcome);
-                self.shared.damages.settle(noted);
+                self.shared.damages.clear(noted);
                 answer_all(batch, &Ok(()));
                 Some(outcome)
             }
@@ -181,13 +181,13 @@ impl Committer {
     fn log(&mut self, rows: &[u8]) -> Result<(), Error> {
         if !rows.is_empty() {
             if !self.append(rows)? {
-                return self.settle_all();
+                return self.checkpoint_all();
             }
             self.shared.commits.fetch_add(1, Ordering::Relaxed);
-            self.shared.unsettled.fetch_add(rows.len() as u64, Ordering::Relaxed);
+            self.shared.journal_backlog.fetch_add(rows.len() as u64, Ordering::Relaxed);
             self.shared.recent.show(self.journal.sequence());
         }
-        self.settle_if_due()
+        self.checkpoint_if_due()
     }
 
     /// Appends to the journal. Continues in its other half if the current one is full.
@@ -195,46 +195,45 @@ impl Committer {
         if self.journal.append(body)? {
             return Ok(true);
         }
-        self.await_settled()?;
+        self.await_checkpoint()?;
         Ok(self.journal.turn() && self.journal.append(body)?)
     }
 
-    /// Has the tables take the journal's rows in the background, if half of the journal is full or the disk nearly
-    /// full.
-    fn settle_if_due(&mut self) -> Result<(), Error> {
-        if !self.shared.is_settling.load(Ordering::Acquire) {
-            self.await_settled()?;
+    /// Starts a background checkpoint if half of the journal is full, or if the disk is nearly full.
+    fn checkpoint_if_due(&mut self) -> Result<(), Error> {
+        if !self.shared.is_checkpointing.load(Ordering::Acquire) {
+            self.await_checkpoint()?;
         }
         let is_due = self.journal.has_full_half() || !self.journal.is_empty() && self.shared.is_near_reserve();
-        if is_due && self.settling.is_none() {
-            self.settling = Some(Settling::begin(&self.shared, self.journal.sequence())?);
+        if is_due && self.checkpoint.is_none() {
+            self.checkpoint = Some(Checkpoint::begin(&self.shared, self.journal.sequence())?);
         }
         Ok(())
     }
 
-    /// Waits until no background thread writes to the tables.
-    pub(crate) fn await_settled(&mut self) -> Result<(), Error> {
-        if let Some(settling) = self.settling.take() {
-            let Settled { until, bytes } = settling.wait()?;
+    /// Waits for the background checkpoint, if one is running.
+    pub(crate) fn await_checkpoint(&mut self) -> Result<(), Error> {
+        if let Some(checkpoint) = self.checkpoint.take() {
+            let Checkpointed { until, bytes } = checkpoint.wait()?;
             self.journal.release(until);
-            self.shared.unsettled.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.journal_backlog.fetch_sub(bytes, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Puts the rows of the journal into the tables.
-    pub(crate) fn settle(&mut self) -> Result<(), Error> {
-        self.await_settled()?;
-        if self.journal.is_empty() { Ok(()) } else { self.settle_all() }
+    /// Checkpoints the whole journal, and waits for the end.
+    pub(crate) fn checkpoint(&mut self) -> Result<(), Error> {
+        self.await_checkpoint()?;
+        if self.journal.is_empty() { Ok(()) } else { self.checkpoint_all() }
     }
 
     /// Puts all rows in memory into the tables, including those that did not fit into the journal.
-    fn settle_all(&mut self) -> Result<(), Error> {
-        self.await_settled()?;
+    fn checkpoint_all(&mut self) -> Result<(), Error> {
+        self.await_checkpoint()?;
         let until = self.journal.sequence();
-        settling::put(&self.shared, &self.shared.recent.leave(until), until)?;
+        checkpoint::put(&self.shared, &self.shared.recent.leave(until), until)?;
         self.journal.restart();
-        self.shared.unsettled.store(0, Ordering::Relaxed);
+        self.shared.journal_backlog.store(0, Ordering::Relaxed);
         Ok(())
     }
 

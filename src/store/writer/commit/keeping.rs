@@ -18,7 +18,7 @@ impl Batch<'_> {
             }
             KeepingChange::Waive => {
                 self.forget_damage(hash)?;
-                self.outcome.settled.push(hash);
+                self.outcome.resolved.push(hash);
                 self.claimants(hash)?.iter().try_for_each(|(key, _)| self.release(key, hash))?;
             }
         }

@@ -13,48 +13,48 @@ use redb::Error;
 use crate::view::memtable::Memtable;
 use crate::{Shared, tables, unless_damaged};
 
-/// What the tables took.
+/// The part of the journal that a checkpoint covers.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Settled {
-    /// The sequence after the last journal record that they took.
+pub(crate) struct Checkpointed {
+    /// The sequence after the last journal record that it covers.
     pub(crate) until: u64,
     /// Total length of these records in bytes.
     pub(crate) bytes: u64,
 }
 
-/// A commit under way on a background thread.
-pub(crate) struct Settling {
-    taking: Settled,
+/// A checkpoint that is running on a background thread.
+pub(crate) struct Checkpoint {
+    progress: Checkpointed,
     /// `None` once the thread was joined.
     thread: Option<JoinHandle<Result<(), Error>>>,
 }
 
-impl Settling {
+impl Checkpoint {
     /// Begins to put all journal records before `until` into the tables.
     #[expect(clippy::disallowed_methods, reason = "it ends before the writer, which the app made a thread for")]
     pub(crate) fn begin(shared: &Arc<Shared>, until: u64) -> Result<Self, Error> {
         // Do this here, between two batches: the next batch must not write into the rows that leave.
         let (shared, rows) = (Arc::clone(shared), shared.recent.leave(until));
-        let taking = Settled { until, bytes: shared.unsettled.load(Ordering::Relaxed) };
-        shared.is_settling.store(true, Ordering::Relaxed);
-        let settle = move || {
-            let settled = unless_damaged(|| put(&shared, &rows, until));
-            shared.is_settling.store(false, Ordering::Release);
+        let progress = Checkpointed { until, bytes: shared.journal_backlog.load(Ordering::Relaxed) };
+        shared.is_checkpointing.store(true, Ordering::Relaxed);
+        let checkpoint = move || {
+            let result = unless_damaged(|| put(&shared, &rows, until));
+            shared.is_checkpointing.store(false, Ordering::Release);
             // Rows that arrived meanwhile may be due now.
             shared.queue.wake();
-            settled
+            result
         };
-        Ok(Self { taking, thread: Some(Builder::new().name("store-settler".into()).spawn(settle)?) })
+        Ok(Self { progress, thread: Some(Builder::new().name("checkpoint".into()).spawn(checkpoint)?) })
     }
 
     /// Waits for the end of the commit.
-    pub(crate) fn wait(mut self) -> Result<Settled, Error> {
+    pub(crate) fn wait(mut self) -> Result<Checkpointed, Error> {
         self.thread.take().map_or(Ok(()), join)?;
-        Ok(self.taking)
+        Ok(self.progress)
     }
 }
 
-impl Drop for Settling {
+impl Drop for Checkpoint {
     fn drop(&mut self) {
         // The next opening meets the fault, if there is one.
         self.thread.take().map(join).transpose().ok();
