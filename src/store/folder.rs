@@ -1,7 +1,7 @@
-//! The data folder: its layout, its lock, and the card that says which cluster it belongs to.
+//! The data folder: its layout, its lock, and the format file that says which cluster it belongs to.
 //!
 //! ```text
-//! DIR/store.json     the card: format and cluster, readable before anything else is touched
+//! DIR/store.json     the format_file: format and cluster, readable before anything else is touched
 //! DIR/lock           held for as long as a store is open
 //! DIR/store.redb     records, small payloads, members, messages, the key of the node
 //! DIR/journal        what store.redb does not have durably yet
@@ -115,9 +115,9 @@ pub enum OpenError {
     },
 }
 
-/// The content of the card.
+/// The content of the format file.
 #[derive(Debug, Serialize, Deserialize)]
-struct Card {
+struct FormatFile {
     format: u32,
     #[serde(default)]
     cluster: String,
@@ -145,15 +145,15 @@ impl Folder {
             Err(TryLockError::WouldBlock) => return Err(OpenError::Locked { dir: dir.to_owned() }),
             Err(TryLockError::Error(source)) => return Err(OpenError::Io { path, source }),
         }
-        // Check again: another process may have written a card between the first check and the lock.
-        let carded = check(dir, cluster)?;
+        // Check again: another process may have written a format file between the first check and the lock.
+        let has_format_file = check(dir, cluster)?;
         let folder = Self { dir: dir.to_owned(), next: AtomicU64::new(0), faults, _lock: lock };
         at(dir, folder.empty_tmp())?;
         at(dir, folder.make_payload_dirs())?;
         at(dir, make_dir(&folder.dir.join("partial")))?;
         at(dir, make_dir(&folder.uploads()))?;
-        if !carded {
-            at(dir, folder.write_card(cluster))?;
+        if !has_format_file {
+            at(dir, folder.write_format_file(cluster))?;
         }
         Ok(folder)
     }
@@ -184,13 +184,13 @@ impl Folder {
     }
 
     /// Where a new database is created before it gets its name.
-    pub(super) fn unborn_database(&self) -> PathBuf {
+    pub(super) fn temporary_database(&self) -> PathBuf {
         self.dir.join("tmp").join("store.redb")
     }
 
     /// Gives the database its name, durably.
-    pub(super) fn bear_database(&self) -> io::Result<()> {
-        fs::rename(self.unborn_database(), self.database())?;
+    pub(super) fn publish_database(&self) -> io::Result<()> {
+        fs::rename(self.temporary_database(), self.database())?;
         sync_dir(&self.dir)
     }
 
@@ -374,38 +374,38 @@ impl Folder {
         if made { sync_dir(&payloads) } else { Ok(()) }
     }
 
-    fn write_card(&self, cluster: &str) -> io::Result<()> {
-        let card = self.temporary()?;
-        let json = serde_json::to_vec(&Card { format: FORMAT, cluster: cluster.to_owned() })?;
-        (&*card.file).write_all(&json)?;
-        card.file.sync_data()?;
-        card.place(&card_path(&self.dir))?;
+    fn write_format_file(&self, cluster: &str) -> io::Result<()> {
+        let format_file = self.temporary()?;
+        let json = serde_json::to_vec(&FormatFile { format: FORMAT, cluster: cluster.to_owned() })?;
+        (&*format_file.file).write_all(&json)?;
+        format_file.file.sync_data()?;
+        format_file.place(&format_file_path(&self.dir))?;
         sync_dir(&self.dir)
     }
 }
 
-/// Checks the card. Returns false if there is none.
+/// Checks the format file. Returns false if there is none.
 fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
-    let path = card_path(dir);
+    let path = format_file_path(dir);
     let json = match fs::read(&path) {
         Ok(json) => json,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(source) => return Err(OpenError::Io { path, source }),
     };
-    let card: Card = at(&path, serde_json::from_slice(&json).map_err(io::Error::from))?;
-    if card.format > FORMAT {
-        return Err(OpenError::NewerFormat { dir: dir.to_owned(), found: card.format, ours: FORMAT });
+    let format_file: FormatFile = at(&path, serde_json::from_slice(&json).map_err(io::Error::from))?;
+    if format_file.format > FORMAT {
+        return Err(OpenError::NewerFormat { dir: dir.to_owned(), found: format_file.format, ours: FORMAT });
     }
-    if card.format < FORMAT {
-        return Err(OpenError::OlderFormat { dir: dir.to_owned(), found: card.format });
+    if format_file.format < FORMAT {
+        return Err(OpenError::OlderFormat { dir: dir.to_owned(), found: format_file.format });
     }
-    if card.cluster != cluster {
-        return Err(OpenError::OtherCluster { found: card.cluster, wanted: cluster.to_owned() });
+    if format_file.cluster != cluster {
+        return Err(OpenError::OtherCluster { found: format_file.cluster, wanted: cluster.to_owned() });
     }
     Ok(true)
 }
 
-pub(super) fn card_path(dir: &Path) -> PathBuf {
+pub(super) fn format_file_path(dir: &Path) -> PathBuf {
     dir.join("store.json")
 }
 

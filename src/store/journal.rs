@@ -23,7 +23,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::base::forget_cached;
+use super::database::forget_cached;
 use super::folder::faults::{Faults, Operation};
 
 /// Bytes of a block: a page of memory, which the system writes whole.

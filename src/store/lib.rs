@@ -16,8 +16,8 @@
 //!
 //! | module | subject |
 //! |---|---|
-//! | `folder` | layout, lock, card, files; `direct`: writes around the page cache; `faults`: disk faults that tests inject |
-//! | `base` | the database file, which can be reopened; `condition`: well or ailing; `overlay`: reads the database without writing to its file |
+//! | `folder` | layout, lock, format file, files; `direct`: writes around the page cache; `faults`: disk faults that tests inject |
+//! | `database` | the database file, which can be reopened; `health`: well or ailing; `overlay`: reads the database without writing to its file |
 //! | `tables` | names, keys and values of the tables; `encoding`: records as bytes; `indexes`: behind the lists of blobs; `rows`: finds and removes damaged ones |
 //! | `journal` | the write-ahead log: rows that are durable before the tables have them |
 //! | `view` | tables and journal read as one; `memtable`: the rows that only the journal has |
@@ -33,8 +33,8 @@
 //! | `scrub` | reads and checks everything at intervals; `inspection`: checks one payload |
 //! | `opening` | the first transaction: identity, incarnation, sweep |
 
-mod base;
 mod copies;
+mod database;
 #[cfg(test)]
 mod fixture;
 mod folder;
@@ -76,7 +76,7 @@ use redb::Error;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use base::condition::Ailment;
+pub use database::health::Ailment;
 pub use folder::OpenError;
 pub use history::{History, HistorySize, PAGE_BYTES};
 pub use incoming::arriving::{Arriving, Stalled};
@@ -96,7 +96,7 @@ pub use vault::{Porter, Vault, VaultFault, VaultUsage};
 pub use writer::Writer;
 pub use writer::queue::{Reply, Room};
 
-use base::Base;
+use database::Database;
 use folder::Folder;
 use folder::faults::Faults;
 use incoming::arrivals::Arrivals;
@@ -287,7 +287,7 @@ struct Shared {
     lives: AtomicU64,
     hasher: ItemHasher,
     options: Options,
-    database: Base,
+    database: Database,
     // Last: the folder stays locked until the database is closed.
     folder: Folder,
 }
@@ -308,7 +308,7 @@ impl std::fmt::Debug for Store {
 impl Store {
     /// Whether no store was ever opened in that folder.
     pub fn is_new(dir: &Path) -> bool {
-        !folder::card_path(dir).exists()
+        !folder::format_file_path(dir).exists()
     }
 
     /// Opens the folder and creates what is missing. Locks and checks it, raises the incarnation durably, and sweeps
@@ -332,17 +332,17 @@ impl Store {
 
     /// Marks a reopened store as well. The caller has read from it what it needs.
     pub fn recovered(&self) {
-        self.shared.database.condition().recover();
+        self.shared.database.health().recover();
     }
 
     /// Why the store cannot write at the moment; `None` if it can.
     pub fn ailment(&self) -> Option<Ailment> {
-        self.shared.database.condition().ailment()
+        self.shared.database.health().ailment()
     }
 
     /// Watches [`Self::ailment`].
     pub fn ailing(&self) -> watch::Receiver<Option<Ailment>> {
-        self.shared.database.condition().watch()
+        self.shared.database.health().watch()
     }
 
     /// Whether the store failed because the disk was full, and too little is free to reopen it. It needs as much as the
@@ -354,7 +354,7 @@ impl Store {
 
     /// How often the store failed since the start, and how often it was opened again.
     pub fn faults(&self) -> (u64, u64) {
-        self.shared.database.condition().counts()
+        self.shared.database.health().counts()
     }
 
     /// The present life of the store. [`Self::reopen`] begins a new one.

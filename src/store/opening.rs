@@ -21,10 +21,10 @@ use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::summary::Summary;
 use parking_lot::Mutex;
-use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
+use redb::{Durability, Error, ReadableDatabase, WriteTransaction};
 use tokio::sync::mpsc;
 
-use super::base::{self, Base};
+use super::database::{self, Database};
 use super::folder::faults::Faults;
 use super::folder::{Folder, at};
 use super::incoming::arrivals::Arrivals;
@@ -50,17 +50,17 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         }
         OpenError::Database { dir: dir.to_owned(), reason: error.to_string() }
     };
-    let base = Base::new(options.cache_bytes, faults);
+    let database = Database::new(options.cache_bytes, faults);
     // redb panics on some kinds of damage.
-    let database = unless_damaged(|| Ok(database(&folder, &base))).map_err(refused)??;
+    let db = unless_damaged(|| Ok(open_database(&folder, &database))).map_err(refused)??;
     let hasher = ItemHasher::new(&options.cluster);
     let FolderContent { journal, bytes, recent, damaged, summary } =
-        unless_damaged(|| find(&folder, &database, &options, &hasher)).map_err(refused)?;
-    base.put(database);
+        unless_damaged(|| find(&folder, &db, &options, &hasher)).map_err(refused)?;
+    database.put(db);
     if !folder.database().exists() {
-        at(dir, folder.bear_database())?;
+        at(dir, folder.publish_database())?;
     }
-    let view = || recent.view(|| base.begin_read());
+    let view = || recent.view(|| database.begin_read());
     let (identity, usage) = unless_damaged(|| Ok((identity(&view()?, &options)?, view()?.meta(tables::USAGE)?))).map_err(refused)?;
     unless_damaged(|| check_entry(&view()?, &identity)).map_err(refused)??;
     let identity = if options.new_key == Some(NewKey::Rotated) { rotated(identity, options.fresh_key)? } else { identity };
@@ -89,7 +89,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         identity: Mutex::new(identity.clone()),
         hasher,
         options: Options { new_key: None, entry: None, ..options },
-        database: base,
+        database,
         folder,
     });
     let mut committer = Committer::new(Arc::clone(&shared), journal);
@@ -105,17 +105,16 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
 
 /// Opens a store again that failed or could not be read. Returns its journal. Nothing can be read meanwhile.
 pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
-    let Shared { folder, database: base, .. } = shared;
-    base.close();
+    let Shared { folder, database, .. } = shared;
+    database.close();
     for path in [folder.database(), folder.journal()] {
-        base::forget_cached(&File::open(path)?);
+        database::forget_cached(&File::open(path)?);
     }
-    let database = unless_damaged(|| base.open(&folder.database()))?;
-    let FolderContent { journal, bytes, recent, damaged, summary } =
-        unless_damaged(|| find(folder, &database, &shared.options, &shared.hasher))?;
+    let db = unless_damaged(|| database.open(&folder.database()))?;
+    let FolderContent { journal, bytes, recent, damaged, summary } = unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher))?;
     shared.recent.restart(recent);
     shared.journal_backlog.store(bytes, Ordering::Relaxed);
-    base.put(database);
+    database.put(db);
     shared.damages.count(|counts| counts.records += damaged as u64);
     *shared.counted.lock() = Some(summary);
     *shared.usage.lock() = shared.view()?.meta(tables::USAGE)?.unwrap_or_default();
@@ -146,7 +145,7 @@ fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
 }
 
 /// Opens the database, or creates one that does not have its name yet.
-fn database(folder: &Folder, base: &Base) -> Result<Database, OpenError> {
+fn open_database(folder: &Folder, database: &Database) -> Result<redb::Database, OpenError> {
     let named = folder.database();
     let path = if named.exists() {
         named
@@ -154,9 +153,9 @@ fn database(folder: &Folder, base: &Base) -> Result<Database, OpenError> {
         // With an empty database the sweep would remove them all.
         return Err(OpenError::Database { dir: folder.dir().to_owned(), reason: "there are payload files, but no store.redb".to_owned() });
     } else {
-        folder.unborn_database()
+        folder.temporary_database()
     };
-    base.open(&path).map_err(|error| OpenError::Database { dir: folder.dir().to_owned(), reason: error.to_string() })
+    database.open(&path).map_err(|error| OpenError::Database { dir: folder.dir().to_owned(), reason: error.to_string() })
 }
 
 /// What the folder holds: the journal, and in memory the rows that only the journal has.
@@ -171,12 +170,12 @@ struct FolderContent {
     summary: Summary,
 }
 
-fn find(folder: &Folder, database: &Database, options: &Options, hasher: &ItemHasher) -> Result<FolderContent, Error> {
+fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHasher) -> Result<FolderContent, Error> {
     let path = folder.journal();
     // A database without a name has no tables yet.
     let known = if folder.database().exists() {
-        tables::require_all(&database.begin_read()?)?;
-        journal_key(database)?
+        tables::require_all(&db.begin_read()?)?;
+        journal_key(db)?
     } else {
         None
     };
@@ -185,13 +184,13 @@ fn find(folder: &Folder, database: &Database, options: &Options, hasher: &ItemHa
         return Err(Error::Corrupted("the journal is missing".to_owned()));
     }
     let key = known.unwrap_or_else(|| blake3::derive_key("gossip-cdn 2026 journal of the message history", &options.fresh_key));
-    let sequence = if known.is_some() { tables::journaled(&database.begin_read()?)? } else { 0 };
+    let sequence = if known.is_some() { tables::journaled(&db.begin_read()?)? } else { 0 };
     let (journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults().clone())?;
     if !is_there {
         folder.sync()?;
     }
     if known.is_none() {
-        change(database, Durability::Immediate, |transaction| {
+        change(db, Durability::Immediate, |transaction| {
             tables::make(transaction)?;
             transaction.open_table(tables::META.definition)?.insert(tables::JOURNAL_KEY, &key[..])?;
             Ok(())
@@ -200,23 +199,23 @@ fn find(folder: &Folder, database: &Database, options: &Options, hasher: &ItemHa
     let (bytes, rows) = (bodies.iter().map(|body| body.len() as u64).sum(), Memtable::default());
     (sequence..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
     let recent = Recent::of(rows, journal.sequence());
-    let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(database.begin_read()?)), hasher)?;
+    let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(db.begin_read()?)), hasher)?;
     let mut found = FolderContent { journal, bytes, recent, damaged: damaged.len(), summary };
     if !damaged.is_empty() {
-        found.mend(database, &damaged)?;
+        found.repair(db, &damaged)?;
     }
     Ok(found)
 }
 
 impl FolderContent {
     /// Puts everything into the tables, removes the damaged rows, and makes the indexes anew.
-    fn mend(&mut self, database: &Database, damaged: &[KeyBytes]) -> Result<(), Error> {
-        change(database, Durability::None, |transaction| {
+    fn repair(&mut self, db: &redb::Database, damaged: &[KeyBytes]) -> Result<(), Error> {
+        change(db, Durability::None, |transaction| {
             self.recent.leave(0).put_into(transaction)?;
             rows::drop_damaged(transaction, damaged)
         })?;
-        let usage = tables::to_json(&[], &rows::remake(database)?)?;
-        change(database, Durability::Immediate, |transaction| {
+        let usage = tables::to_json(&[], &rows::remake(db)?)?;
+        change(db, Durability::Immediate, |transaction| {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
@@ -229,11 +228,11 @@ impl FolderContent {
 
 /// Makes one commit.
 pub(super) fn change(
-    database: &Database,
+    db: &redb::Database,
     durability: Durability,
     change: impl FnOnce(&WriteTransaction) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let mut transaction = database.begin_write()?;
+    let mut transaction = db.begin_write()?;
     transaction.set_durability(durability)?;
     // Without quick repair, redb reads the whole file at a start after a crash. A commit that is not durable needs
     // none.
@@ -242,8 +241,8 @@ pub(super) fn change(
     Ok(transaction.commit()?)
 }
 
-fn journal_key(database: &Database) -> Result<Option<[u8; 32]>, Error> {
-    let row = database.begin_read()?.open_table(tables::META.definition)?.get(tables::JOURNAL_KEY)?.map(|row| row.value().try_into());
+fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
+    let row = db.begin_read()?.open_table(tables::META.definition)?.get(tables::JOURNAL_KEY)?.map(|row| row.value().try_into());
     row.transpose().map_err(|_| Error::Corrupted("the key of the journal does not have 32 bytes".to_owned()))
 }
 
@@ -347,14 +346,14 @@ mod tests {
         assert!(matches!(&other, OpenError::OtherCluster { found, wanted } if found == "test" && wanted == "other"), "{other}");
         assert_eq!(snapshot(dir.path()), before);
 
-        let card = dir.path().join("store.json");
-        std::fs::write(&card, r#"{"format": 9, "whatever": []}"#).unwrap();
+        let format_file = dir.path().join("store.json");
+        std::fs::write(&format_file, r#"{"format": 9, "whatever": []}"#).unwrap();
         let before = snapshot(dir.path());
         let newer = refused(dir.path(), options());
         assert!(matches!(newer, OpenError::NewerFormat { found: 9, ours: 8, .. }), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
-        std::fs::write(&card, r#"{"format": 7, "cluster": "test"}"#).unwrap();
+        std::fs::write(&format_file, r#"{"format": 7, "cluster": "test"}"#).unwrap();
         let before = snapshot(dir.path());
         let older = refused(dir.path(), options());
         assert!(matches!(older, OpenError::OlderFormat { found: 7, .. }), "{older}");
@@ -485,7 +484,7 @@ mod tests {
     #[test]
     fn a_crash_at_the_very_first_start_leaves_a_folder_that_opens() {
         let dir = tempfile::tempdir().unwrap();
-        // The card is written, the database is half made.
+        // The format file is written, the database is half made.
         drop(Folder::claim(dir.path(), "test", Faults::default()).unwrap());
         std::fs::write(dir.path().join("tmp").join("store.redb"), [0; 100]).unwrap();
         let (store, _writer) = Store::open(dir.path(), options()).unwrap();

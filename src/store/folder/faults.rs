@@ -259,7 +259,7 @@ mod tests {
         let (scrubber, scrub) = Scrubber::new(tried.store.clone(), || WallTime(7), pace).unwrap();
         tried.faults.plan(|plan| plan.failing = Some((plan.count + 1, u64::MAX)));
         scrub.start();
-        let mend = async {
+        let reopen = async {
             tried.store.ailing().wait_for(Option::is_some).await.unwrap();
             assert!(tried.store.reopen().await.is_err() && scrub.state().running);
             tried.faults.plan(|plan| plan.failing = None);
@@ -271,7 +271,7 @@ mod tests {
         };
         tokio::select! {
             () = scrubber.run() => panic!("it ended"),
-            () = mend => {}
+            () = reopen => {}
         }
         assert_eq!((scrub.state().payloads, scrub.state().bad), (2, 0));
         tried.store.close();

@@ -20,7 +20,7 @@ use redb::Error;
 use super::checkpoint::{self, Checkpoint, Checkpointed};
 use super::commit::{Batch, Damaged, Outcome};
 use super::queue::{Request, answer};
-use crate::base::condition::Ailment;
+use crate::database::health::Ailment;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
 use crate::{Identity, Shared, fault, opening, tables, unless_damaged};
@@ -73,11 +73,11 @@ impl Committer {
             tracing::debug!(%error, "moving rows of the journal into the tables failed too");
         }
         let shared = &self.shared;
-        shared.database.condition().ail(Ailment::of(error));
+        shared.database.health().ail(Ailment::of(error));
         // Condemned payloads are not collected any more. Uploads that wait for that continue, and are refused.
         shared.pins.spare_all();
         shared.database.read_on(shared.folder.database());
-        let why = shared.database.condition().ailment().map_or_else(|| error.to_string(), |ailment| ailment.why);
+        let why = shared.database.health().ailment().map_or_else(|| error.to_string(), |ailment| ailment.why);
         self.fault = Some(StoreFault(why));
     }
 
@@ -89,7 +89,7 @@ impl Committer {
             Ok(()) => {
                 self.fault = None;
                 self.shared.lives.fetch_add(1, Ordering::Relaxed);
-                self.shared.database.condition().note_reopening();
+                self.shared.database.health().note_reopening();
                 Ok(())
             }
             Err(error) => {

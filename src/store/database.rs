@@ -4,9 +4,9 @@
 //! the last commit through an [`Overlay`], which writes nothing to the file.
 //!
 //! 1. Two databases are never open on the file. When one is opened, the one before can no longer read or write.
-//! 2. Every fault of the file is reported to the [`Condition`].
+//! 2. Every fault of the file is reported to the [`Health`].
 
-pub(super) mod condition;
+pub(super) mod health;
 pub(super) mod overlay;
 
 use std::fs::{File, OpenOptions};
@@ -16,29 +16,29 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use redb::{Builder, Database, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
+use redb::{Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use super::folder::faults::{Faults, Operation};
-use condition::{Ailment, Condition};
+use health::{Ailment, Health};
 use overlay::Overlay;
 
 /// The database of a store, which can be closed and opened again.
-pub(super) struct Base {
+pub(super) struct Database {
     /// `None` while the database is being opened, or if it cannot be opened.
-    database: RwLock<Option<Database>>,
+    database: RwLock<Option<redb::Database>>,
     cache_bytes: usize,
-    condition: Arc<Condition>,
+    health: Arc<Health>,
     faults: Faults,
 }
 
-impl Base {
+impl Database {
     /// No database is open yet.
     pub(super) fn new(cache_bytes: usize, faults: Faults) -> Self {
-        Self { database: RwLock::default(), cache_bytes, condition: Arc::default(), faults }
+        Self { database: RwLock::default(), cache_bytes, health: Arc::default(), faults }
     }
 
-    pub(super) fn condition(&self) -> &Condition {
-        &self.condition
+    pub(super) fn health(&self) -> &Health {
+        &self.health
     }
 
     /// Begins to read the last commit.
@@ -54,19 +54,19 @@ impl Base {
     }
 
     /// Opens a database, and creates it if it does not exist. It is not used before it is [`Self::put`].
-    pub(super) fn open(&self, path: &Path) -> Result<Database, Error> {
+    pub(super) fn open(&self, path: &Path) -> Result<redb::Database, Error> {
         // Only the owner may read the file: it holds a private key.
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        let file = DatabaseFile { file: RwLock::new(Some(file)), condition: Arc::clone(&self.condition), faults: self.faults.clone() };
+        let file = DatabaseFile { file: RwLock::new(Some(file)), health: Arc::clone(&self.health), faults: self.faults.clone() };
         Ok(self.build(file)?)
     }
 
-    fn build(&self, file: impl StorageBackend) -> Result<Database, DatabaseError> {
+    fn build(&self, file: impl StorageBackend) -> Result<redb::Database, DatabaseError> {
         Builder::new().set_cache_size(self.cache_bytes).create_with_backend(file)
     }
 
     /// Makes this the database that is read and written from now on.
-    pub(super) fn put(&self, database: Database) {
+    pub(super) fn put(&self, database: redb::Database) {
         *self.database.write() = Some(database);
     }
 
@@ -107,7 +107,7 @@ pub(super) fn forget_cached(file: &File) {
 struct DatabaseFile {
     /// `None` once it is closed. Closing waits for the operations under way.
     file: RwLock<Option<File>>,
-    condition: Arc<Condition>,
+    health: Arc<Health>,
     faults: Faults,
 }
 
@@ -115,7 +115,7 @@ impl DatabaseFile {
     fn at<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         let file = self.file.read();
         let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
-        act(file).inspect_err(|error| self.condition.ail(Ailment::of_io(error)))
+        act(file).inspect_err(|error| self.health.ail(Ailment::of_io(error)))
     }
 }
 

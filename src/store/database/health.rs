@@ -32,16 +32,16 @@ fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// The condition of a store.
+/// The health of a store.
 #[derive(Debug, Default)]
-pub(crate) struct Condition {
+pub(crate) struct Health {
     ailment: watch::Sender<Option<Ailment>>,
     /// Faults since the start.
     faults: AtomicU64,
     reopenings: AtomicU64,
 }
 
-impl Condition {
+impl Health {
     /// Reports a fault.
     pub(crate) fn ail(&self, ailment: Ailment) {
         self.ailment.send_if_modified(|known| {
