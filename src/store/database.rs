@@ -76,12 +76,12 @@ impl Database {
     }
 
     /// Opens the last commit on disk for reading only.
-    pub(super) fn read_on(&self, path: PathBuf) {
+    pub(super) fn open_read_only(&self, path: PathBuf) {
         // Readers wait for this lock.
         let mut place = self.database.write();
         *place = None;
         let overlaid = File::open(path).map_err(Error::Io).and_then(|file| {
-            forget_cached(&file);
+            drop_page_cache(&file);
             Ok::<_, Error>(self.build(Overlay::of(file)?)?)
         });
         match overlaid {
@@ -93,7 +93,7 @@ impl Database {
 
 /// Drops the cached pages of a file, so that the next reads come from the disk. After a failed sync the page cache may
 /// hold writes that never reached the disk.
-pub(super) fn forget_cached(file: &File) {
+pub(super) fn drop_page_cache(file: &File) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed) {
         tracing::debug!(%error, "cannot drop the cached pages of a file");
@@ -126,28 +126,28 @@ impl StorageBackend for DatabaseFile {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.at(|file| {
-            self.faults.strike(file, Operation::Read)?;
+            self.faults.inject(file, Operation::Read)?;
             file.read_exact_at(out, offset)
         })
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.at(|file| {
-            self.faults.strike(file, Operation::Resize)?;
+            self.faults.inject(file, Operation::Resize)?;
             file.set_len(len)
         })
     }
 
     fn sync_data(&self) -> io::Result<()> {
         self.at(|file| {
-            self.faults.strike(file, Operation::Sync)?;
+            self.faults.inject(file, Operation::Sync)?;
             file.sync_data()
         })
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.at(|file| {
-            self.faults.strike(file, Operation::Write(offset, data))?;
+            self.faults.inject(file, Operation::Write(offset, data))?;
             file.write_all_at(data, offset)
         })
     }

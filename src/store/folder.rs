@@ -233,7 +233,7 @@ impl Folder {
         self.open_partial(&self.free_partial(hash, size))
     }
 
-    /// A free name in `partial/`. Earlier lives began to count at the same number.
+    /// A free name in `partial/`. Earlier runs began to count at the same number.
     fn free_partial(&self, hash: ContentHash, size: u64) -> Partial {
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -265,7 +265,7 @@ impl Folder {
         Ok((open(left.path.clone())?, open(outboard_of(&left.path))?))
     }
 
-    /// Finds the unfinished payloads of earlier lives for which `missing` returns true, one for each hash. Removes
+    /// Finds the unfinished payloads of earlier runs for which `missing` returns true, one for each hash. Removes
     /// everything else in `partial/`.
     pub(super) fn partials<E: From<io::Error>>(
         &self,
@@ -294,14 +294,14 @@ impl Folder {
 
     /// Writes bytes of a client's payload at `offset`.
     pub(super) fn write(&self, TempFile { file, .. }: &TempFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.faults.strike(file, Operation::Write(offset, bytes))?;
+        self.faults.inject(file, Operation::Write(offset, bytes))?;
         direct::write(file, offset, bytes)
     }
 
     /// Gives a payload, and its tree if it has one, their final names. Both are durable when this returns.
     pub(super) fn place(&self, hash: ContentHash, data: &TempFile, outboard: Option<&TempFile>) -> io::Result<()> {
         for TempFile { file, .. } in std::iter::once(data).chain(outboard) {
-            self.faults.strike(file, Operation::Sync)?;
+            self.faults.inject(file, Operation::Sync)?;
             file.sync_data()?;
         }
         // Place the tree first, so that a payload file never exists without its tree.

@@ -1,7 +1,7 @@
 //! Large payloads on their way from peers.
 //!
 //! 1. Only groups that match the hash are written, counted and shown to readers.
-//! 2. Verified bytes are kept, so that other transfers and later lives of the node continue from there ([`arrivals`]).
+//! 2. Verified bytes are kept, so that other transfers and later runs of the node continue from there ([`arrivals`]).
 //! 3. Transfers of a payload share the work: each takes the next part that no other has
 //!    ([`gossip_cdn_protocol::parts`]).
 //! 4. When all parts are here, the first transfer that finishes makes the payload durable. The others wait for it.
@@ -50,7 +50,7 @@ pub struct TrafficCounts {
     pub wrong: u64,
     /// Parts of large payloads that were completed.
     pub parts: u64,
-    /// Bytes of payloads that an earlier life left, that were verified, and that were not fetched again.
+    /// Bytes of payloads that an earlier run left, that were verified, and that were not fetched again.
     pub resumed: u64,
 }
 
@@ -85,7 +85,7 @@ pub enum Next {
 impl Store {
     /// Begins a transfer of a large payload from one more peer. It shares the work with the transfers under way, and
     /// continues where earlier ones stopped. Fails if the payload is arriving in another size, or if there is no room
-    /// for its missing bytes. Blocks while it reads what an earlier life left of the payload.
+    /// for its missing bytes. Blocks while it reads what an earlier run left of the payload.
     pub fn incoming(&self, hash: ContentHash, size: u64) -> Result<Incoming, StoreFault> {
         let arrival = self.shared.arrivals.join(&self.shared, hash, size)?;
         Ok(Incoming { shared: Arc::clone(&self.shared), arrival, holder: None })

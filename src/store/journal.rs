@@ -23,7 +23,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::database::forget_cached;
+use super::database::drop_page_cache;
 use super::folder::faults::{Faults, Operation};
 
 /// Bytes of a block: a page of memory, which the system writes whole.
@@ -62,19 +62,19 @@ impl Journal {
         // Only the owner may read the file, like the database.
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
         // After a failed sync, memory may hold writes that never reached the disk. They must not count as durable.
-        forget_cached(&file);
+        drop_page_cache(&file);
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         if bytes.len() < capacity {
-            faults.strike(&file, Operation::Resize)?;
+            faults.inject(&file, Operation::Resize)?;
             file.write_all(&vec![0; capacity - bytes.len()])?;
-            faults.strike(&file, Operation::Sync)?;
+            faults.inject(&file, Operation::Sync)?;
             file.sync_all()?;
         }
         let mut journal = Self { file, key, sequence, offset: 0, start: 0, turned: sequence, first: sequence, capacity, faults };
         let records = journal.chain(&bytes, sequence);
         journal.sequence += records.len() as u64;
-        journal.expect_nothing_behind(&bytes)?;
+        journal.expect_no_later_record(&bytes)?;
         journal.wipe_torn(&bytes, &records)?;
         if let Some((place, body)) = records.last() {
             journal.start = place / journal.half() * journal.half();
@@ -127,7 +127,7 @@ impl Journal {
     /// Fails if there is a record behind the last readable one. Each record is appended after all before it are on
     /// disk, so nothing can follow a record that a crash cut. Either a record was damaged, or the database is older
     /// than its journal because it was restored without it.
-    fn expect_nothing_behind(&self, bytes: &[u8]) -> io::Result<()> {
+    fn expect_no_later_record(&self, bytes: &[u8]) -> io::Result<()> {
         let later = self.sequence + 1..=u64::MAX;
         let damaged = (0..bytes.len()).step_by(BLOCK).any(|offset| self.body_at(bytes, offset, later.clone()).is_some());
         if damaged {
@@ -149,12 +149,12 @@ impl Journal {
     }
 
     fn write(&self, bytes: &[u8], offset: usize) -> io::Result<()> {
-        self.faults.strike(&self.file, Operation::Write(offset as u64, bytes))?;
+        self.faults.inject(&self.file, Operation::Write(offset as u64, bytes))?;
         self.file.write_all_at(bytes, offset as u64)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.faults.strike(&self.file, Operation::Sync)?;
+        self.faults.inject(&self.file, Operation::Sync)?;
         self.file.sync_data()
     }
 
@@ -352,7 +352,7 @@ mod tests {
     proptest! {
         #![proptest_config(crate::fixture::cases(300))]
         /// Appends, restarts, turns, and crashes in the middle of an append, which leave any of its blocks on disk. The
-        /// next life continues behind what it found, or begins anew if the tables have it.
+        /// next run continues behind what it found, or begins anew if the tables have it.
         #[test]
         fn a_start_reads_what_was_reported_and_at_most_one_more(
             lives in prop::collection::vec((any::<bool>(), prop::collection::vec((0..9000usize, 0..6u8), 0..16), 0..9000usize, any::<u8>()), 1..6),

@@ -104,7 +104,7 @@ use payloads::damage::{Damages, Evidence, Noted};
 use payloads::hot::Hot;
 use payloads::pins::Pins;
 use payloads::verified::Verified;
-use view::{Recent, View};
+use view::{Memtables, View};
 use writer::queue::{PayloadRow, Queue, Request};
 
 /// Largest payload kept inside the database, in bytes. Larger ones are files. The database rounds the size of key,
@@ -241,7 +241,7 @@ pub struct Usage {
 
 impl Usage {
     /// Whether anything can make way: cache, or spare files.
-    fn can_make_way(&self) -> bool {
+    fn has_evictable(&self) -> bool {
         self.cached > 0 || self.vault.is_some_and(|vault| vault.spare_bytes > 0)
     }
 }
@@ -273,7 +273,7 @@ struct Shared {
     /// Commits since the start.
     commits: AtomicU64,
     identity: Mutex<Identity>,
-    recent: Recent,
+    recent: Memtables,
     /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote something.
     counted: Mutex<Option<Summary>>,
     hot: Hot,

@@ -165,7 +165,7 @@ impl PartWriter {
     pub async fn write(mut self: Box<Self>, mut bytes: &[u8]) -> io::Result<Box<Self>> {
         while let Some((head, rest)) = bytes.split_at_checked(BLOCK - self.collected.len()) {
             self.collected.extend_from_slice(head);
-            self.upload.store.shared.make_way().await?;
+            self.upload.store.shared.make_room().await?;
             self = blocking(move || self.spill().map(|()| self)).await?;
             bytes = rest;
         }

@@ -36,7 +36,7 @@ use super::payloads::verified::Verified;
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
 use super::view::memtable::Memtable;
-use super::view::{Recent, View, read_rows};
+use super::view::{Memtables, View, read_rows};
 use super::writer::committer::Committer;
 use super::writer::queue::{Queue, Request};
 use super::{Identity, NewKey, OpenError, Options, Shared, Usage, unless_damaged};
@@ -108,7 +108,7 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     let Shared { folder, database, .. } = shared;
     database.close();
     for path in [folder.database(), folder.journal()] {
-        database::forget_cached(&File::open(path)?);
+        database::drop_page_cache(&File::open(path)?);
     }
     let db = unless_damaged(|| database.open(&folder.database()))?;
     let FolderContent { journal, bytes, recent, damaged, summary } = unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher))?;
@@ -163,7 +163,7 @@ struct FolderContent {
     journal: Journal,
     /// Length of these rows in the journal, in bytes.
     bytes: u64,
-    recent: Recent,
+    recent: Memtables,
     /// How many rows of records were damaged.
     damaged: usize,
     /// The summary of all records that are not damaged.
@@ -198,7 +198,7 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     }
     let (bytes, rows) = (bodies.iter().map(|body| body.len() as u64).sum(), Memtable::default());
     (sequence..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
-    let recent = Recent::of(rows, journal.sequence());
+    let recent = Memtables::of(rows, journal.sequence());
     let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(db.begin_read()?)), hasher)?;
     let mut found = FolderContent { journal, bytes, recent, damaged: damaged.len(), summary };
     if !damaged.is_empty() {
@@ -211,7 +211,7 @@ impl FolderContent {
     /// Puts everything into the tables, removes the damaged rows, and makes the indexes anew.
     fn repair(&mut self, db: &redb::Database, damaged: &[KeyBytes]) -> Result<(), Error> {
         change(db, Durability::None, |transaction| {
-            self.recent.leave(0).put_into(transaction)?;
+            self.recent.freeze(0).put_into(transaction)?;
             rows::drop_damaged(transaction, damaged)
         })?;
         let usage = tables::to_json(&[], &rows::remake(db)?)?;
@@ -221,7 +221,7 @@ impl FolderContent {
         })?;
         tracing::error!(found = damaged.len(), "rows of records were damaged; the node fetches the records again from other nodes");
         self.journal.restart();
-        (self.bytes, self.recent) = (0, Recent::of(Memtable::default(), self.journal.sequence()));
+        (self.bytes, self.recent) = (0, Memtables::of(Memtable::default(), self.journal.sequence()));
         Ok(())
     }
 }
@@ -253,7 +253,7 @@ fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
         Some(secret) => (secret, rows.meta::<u64>(tables::INCARNATION)?.unwrap_or_default()),
         None => (options.fresh_key, 0),
     };
-    let papers = rows.meta::<Papers>(tables::PAPERS)?;
+    let papers = rows.meta::<Papers>(tables::CREDENTIALS)?;
     Ok(Identity::new(secret, lives.saturating_add(1), papers.as_ref(), options.entry.as_ref()))
 }
 
@@ -266,10 +266,10 @@ fn rotated(identity: Identity, secret: [u8; 32]) -> Result<Identity, OpenError> 
 /// Whether what the folder holds allows the node the place in a network that it is about to take.
 fn check_entry(rows: &View, identity: &Identity) -> Result<Result<(), OpenError>, Error> {
     let usage: Usage = rows.meta(tables::USAGE)?.unwrap_or_default();
-    let brings_blobs = usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::PAPERS)?;
+    let brings_blobs = usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::CREDENTIALS)?;
     Ok(match &identity.papers {
         // It must not become a node of an open network unasked.
-        None if rows.has(tables::META, tables::OLDER_PAPERS)? => Err(OpenError::OlderNetwork),
+        None if rows.has(tables::META, tables::OLDER_CREDENTIALS)? => Err(OpenError::OlderNetwork),
         Some(papers) if brings_blobs && papers.admission.owner() != OwnerId::FOUNDER => Err(OpenError::NotEmpty),
         Some(_) | None => Ok(()),
     })

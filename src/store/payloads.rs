@@ -401,7 +401,7 @@ mod tests {
         assert!(matches!(first.read(4 * GROUP as u64, 2 * GROUP), Err(ReadFault::Damaged)));
         assert_missing(&fixture, hash).await;
         assert!(fixture.files("payloads").is_empty());
-        // The payload is still missing in the next life.
+        // The payload is still missing after a restart.
         let fixture = fixture.reopened();
         assert_eq!(fixture.store.usage().damaged, 1);
         let incoming = fixture.store.incoming(hash, bytes.len() as u64).unwrap();

@@ -83,7 +83,7 @@ impl Booking {
             self.shared.book(&mut self.shared.space.booked.lock(), bytes)?;
             self.bytes += bytes;
         }
-        self.shared.make_way().await
+        self.shared.make_room().await
     }
 }
 
@@ -114,7 +114,7 @@ impl Store {
             (*transfers, *for_cache) = (*transfers + 1, *for_cache && is_cache);
             Booking { shared: Arc::clone(&self.shared), bytes: 0, fetched: Some(hash) }
         };
-        self.shared.make_way().await.map(|()| booking)
+        self.shared.make_room().await.map(|()| booking)
     }
 
     /// Whether that many bytes can be kept within the space and without touching the reserve, if cache makes way.
@@ -189,10 +189,10 @@ impl Shared {
     }
 
     /// Waits until the writer has removed the excess, or finds that writes pin the rest of the cache.
-    pub(crate) async fn make_way(&self) -> io::Result<()> {
+    pub(crate) async fn make_room(&self) -> io::Result<()> {
         let mut before = None;
         while self.excess() > 0 && before.replace(self.kept_and_cached()) != before {
-            self.queue.ask(Request::MakeWay).await.map_err(io::Error::other)?;
+            self.queue.ask(Request::Evict).await.map_err(io::Error::other)?;
         }
         Ok(())
     }

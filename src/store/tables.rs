@@ -160,9 +160,9 @@ pub(super) const SECRET: &str = "secret";
 /// In [`META`]: the incarnation, JSON.
 pub(super) const INCARNATION: &str = "incarnation";
 /// In [`META`]: the node's place in a closed network, JSON.
-pub(super) const PAPERS: &str = "admission";
+pub(super) const CREDENTIALS: &str = "admission";
 /// In [`META`]: the same in a format from before nodes signed their claims. It is not read.
-pub(super) const OLDER_PAPERS: &str = "papers";
+pub(super) const OLDER_CREDENTIALS: &str = "papers";
 /// In [`META`]: the addresses that were introduced by hand and never answered, JSON.
 pub(super) const CONTACTS: &str = "contacts";
 /// In [`META`]: the ledger of grants, JSON.

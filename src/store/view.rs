@@ -27,30 +27,30 @@ use memtable::Memtable;
 
 /// The rows that the tables lack.
 #[derive(Default)]
-pub(super) struct Recent {
+pub(super) struct Memtables {
     layers: RwLock<Layers>,
 }
 
 #[derive(Default)]
 struct Layers {
-    young: Arc<Memtable>,
-    /// Rows on their way into the tables. All of them are older than the young ones.
-    leaving: Option<Leaving>,
+    active: Arc<Memtable>,
+    /// Rows that a checkpoint is writing to the tables. All of them are older than the active ones.
+    frozen: Option<Frozen>,
     /// The number of the first commit that readers do not see yet.
     next: u64,
 }
 
 #[derive(Clone)]
-struct Leaving {
+struct Frozen {
     rows: Arc<Memtable>,
     /// [`tables::JOURNALED`] has at least this value once the tables have these rows.
     until: u64,
 }
 
-impl Recent {
+impl Memtables {
     /// Begins with rows that the tables lack. They are from the commits before `next`.
     pub(super) fn of(rows: Memtable, next: u64) -> Self {
-        Self { layers: RwLock::new(Layers { young: Arc::new(rows), leaving: None, next }) }
+        Self { layers: RwLock::new(Layers { active: Arc::new(rows), frozen: None, next }) }
     }
 
     /// Begins to read.
@@ -58,13 +58,13 @@ impl Recent {
         // Begin under the lock, so that rows that have left memory are in the transaction.
         let layers = self.layers.read();
         let transaction = begin()?;
-        let (young, leaving, before) = (Arc::clone(&layers.young), layers.leaving.clone(), layers.next);
+        let (active, frozen, before) = (Arc::clone(&layers.active), layers.frozen.clone(), layers.next);
         drop(layers);
-        let leaving = match leaving {
-            Some(Leaving { rows, until }) => (tables::journaled(&transaction)? < until).then_some(rows),
+        let frozen = match frozen {
+            Some(Frozen { rows, until }) => (tables::journaled(&transaction)? < until).then_some(rows),
             None => None,
         };
-        Ok(View { layers: [Some(young), leaving], before, transaction, open: array::from_fn(|_| OnceCell::new()) })
+        Ok(View { layers: [Some(active), frozen], before, transaction, open: array::from_fn(|_| OnceCell::new()) })
     }
 
     /// Begins a commit with that number. Readers do not see it before it is [shown](Self::show).
@@ -80,19 +80,20 @@ impl Recent {
         self.write(|layers| layers.next = next);
     }
 
-    /// Hands out all rows, to be put into the tables. After that the tables have everything before `until`.
-    pub(super) fn leave(&self, until: u64) -> Arc<Memtable> {
+    /// Freezes the active memtable for a checkpoint, and returns it. After the checkpoint the tables have everything
+    /// before `until`.
+    pub(super) fn freeze(&self, until: u64) -> Arc<Memtable> {
         self.write(|layers| {
-            let rows = std::mem::take(&mut layers.young);
-            layers.leaving = Some(Leaving { rows: Arc::clone(&rows), until });
+            let rows = std::mem::take(&mut layers.active);
+            layers.frozen = Some(Frozen { rows: Arc::clone(&rows), until });
             rows
         })
     }
 
-    /// Drops the rows that were leaving, because the tables have them.
-    pub(super) fn left(&self) {
+    /// Drops the frozen memtable after its checkpoint.
+    pub(super) fn drop_frozen(&self) {
         // This frees thousands of rows, after the lock is released.
-        drop(self.write(|layers| layers.leaving.take()));
+        drop(self.write(|layers| layers.frozen.take()));
     }
 
     /// Begins anew after the tables were reopened. `other` has the rows that they lack.
@@ -107,7 +108,7 @@ impl Recent {
 
 /// Everything that is committed, as of one moment.
 pub(super) struct View {
-    /// The younger layer first.
+    /// The active memtable, then the frozen one.
     layers: [Option<Arc<Memtable>>; 2],
     before: u64,
     transaction: ReadTransaction,
@@ -198,8 +199,8 @@ impl View {
     ) -> Result<Rows<'_, K, V>, Error> {
         let bytes = |bound: Bound<&K::SelfType<'key>>| bound.map(|key| K::as_bytes(key).as_ref().to_vec());
         let bounds = (bytes(keys.start_bound()), bytes(keys.end_bound()));
-        let [young, leaving] = &self.layers;
-        let mut recent = [young, leaving].map(|layer| self.recent(layer.as_deref(), table.number, &bounds, is_backwards));
+        let [active, frozen] = &self.layers;
+        let mut recent = [active, frozen].map(|layer| self.recent(layer.as_deref(), table.number, &bounds, is_backwards));
         let is_merged = recent.iter_mut().any(|rows| rows.peek().is_some());
         let stored = self.stored(table)?.range::<K::SelfType<'key>>(keys)?;
         Ok(Rows { recent, is_merged, stored, peeked: None, is_backwards })
@@ -233,7 +234,7 @@ type Recents<'view> = Peekable<Box<dyn Iterator<Item = Row> + 'view>>;
 
 /// The rows of a table in the order of their keys, each once, merged from the tables and from memory.
 pub(super) struct Rows<'view, K: Key + 'static, V: Value + 'static> {
-    /// The rows of the younger layer first.
+    /// The rows of the active memtable first.
     recent: [Recents<'view>; 2],
     /// Whether there are any recent rows.
     is_merged: bool,
@@ -251,8 +252,8 @@ impl<K: Key + 'static, V: Value + 'static> Rows<'_, K, V> {
 
     /// The next key in memory.
     fn first_recent(&mut self) -> Option<Bytes> {
-        let [young, leaving] = self.recent.each_mut().map(|rows| rows.peek().map(|(key, _)| key.clone()));
-        match (young, leaving) {
+        let [active, frozen] = self.recent.each_mut().map(|rows| rows.peek().map(|(key, _)| key.clone()));
+        match (active, frozen) {
             (Some(one), Some(other)) => Some(if self.comes_before(&other, &one) { other } else { one }),
             (one, other) => one.or(other),
         }
@@ -280,8 +281,8 @@ impl<K: Key + 'static, V: Value + 'static> Rows<'_, K, V> {
 
     /// Takes the newest row of that key from memory; `None` if it is deleted.
     fn take(&mut self, key: &Bytes) -> Option<Bytes> {
-        let [young, leaving] = self.recent.each_mut().map(|rows| rows.next_if(|(next, _)| next == key));
-        young.or(leaving).and_then(|(_, value)| value)
+        let [active, frozen] = self.recent.each_mut().map(|rows| rows.next_if(|(next, _)| next == key));
+        active.or(frozen).and_then(|(_, value)| value)
     }
 }
 
@@ -444,9 +445,9 @@ mod tests {
             let transaction = database.begin_write().unwrap();
             tables::make(&transaction).unwrap();
             transaction.commit().unwrap();
-            let recent = Recent::default();
+            let recent = Memtables::default();
             let (mut commit, mut model, mut views) = (0, BTreeMap::new(), Vec::new());
-            let (mut leaving, mut is_put) = (None, false);
+            let (mut frozen, mut is_put) = (None, false);
             let mut changes = recent.change(commit, begin).unwrap();
             let mut changed = model.clone();
             for deed in deeds {
@@ -467,12 +468,12 @@ mod tests {
                         changes = recent.change(commit, begin).unwrap();
                     }
                     // Rows leave between two commits, and only one set at a time.
-                    Deed::Leave if leaving.is_none() && model == changed => {
-                        leaving = Some((recent.leave(commit), commit));
+                    Deed::Leave if frozen.is_none() && model == changed => {
+                        frozen = Some((recent.freeze(commit), commit));
                         changes = recent.change(commit, begin).unwrap();
                     }
                     Deed::Put if !is_put => {
-                        let Some((rows, until)) = &leaving else { continue };
+                        let Some((rows, until)) = &frozen else { continue };
                         let transaction = database.begin_write().unwrap();
                         rows.put_into(&transaction).unwrap();
                         tables::note_journaled(&transaction, *until).unwrap();
@@ -480,8 +481,8 @@ mod tests {
                         is_put = true;
                     }
                     Deed::Left if is_put => {
-                        recent.left();
-                        (leaving, is_put) = (None, false);
+                        recent.drop_frozen();
+                        (frozen, is_put) = (None, false);
                     }
                     Deed::Leave | Deed::Put | Deed::Left => {}
                 }

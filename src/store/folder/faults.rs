@@ -28,7 +28,7 @@ impl Faults {
     /// Called before every operation. An error stands for the answer of the disk.
     #[cfg(not(test))]
     #[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "a test has something to say")]
-    pub(crate) fn strike(&self, _: &File, _: Operation<'_>) -> io::Result<()> {
+    pub(crate) fn inject(&self, _: &File, _: Operation<'_>) -> io::Result<()> {
         Ok(())
     }
 }
@@ -64,7 +64,7 @@ mod planned {
         /// Behaves like a file system in memory, where these tests keep their folders: a disk would not take parts of
         /// pages around its cache. A write that fails is done in part. A sync that fails loses the writes that it
         /// should make durable, as on a system that gives up on them.
-        pub(crate) fn strike(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
+        pub(crate) fn inject(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
             let mut plan = self.plan.lock();
             if let Operation::Read = operation {
                 return if plan.unreadable { Err(fault()) } else { Ok(()) };

@@ -11,7 +11,7 @@ use redb::{ReadableDatabase as _, ReadableTableMetadata as _};
 
 use super::*;
 use crate::fixture::{Fixture, blob, content, node, options, persist, start, write as written};
-use crate::view::Recent;
+use crate::view::Memtables;
 
 /// So few origins that random steps often meet.
 const ORIGINS: u8 = 3;
@@ -68,7 +68,7 @@ async fn change(fixture: &Fixture, history: Vec<HistoryChange>) {
     fixture.store.persist(Persist { history, ..Persist::default() }).await.await.unwrap().unwrap();
 }
 
-/// A step of a random life. Its changes follow from the steps before it.
+/// A step of a random history. Its changes follow from the steps before it.
 #[derive(Debug, Clone)]
 enum Step {
     Keep {
@@ -274,7 +274,7 @@ proptest! {
             transaction.commit().unwrap();
         };
         put(&|transaction| tables::make(transaction).unwrap());
-        let (mut model, recent, begin) = (MemoryHistory::default(), Recent::default(), || Ok(database.begin_read()?));
+        let (mut model, recent, begin) = (MemoryHistory::default(), Memtables::default(), || Ok(database.begin_read()?));
         for (number, commit) in steps.split(|step| matches!(step, Step::End(true))).enumerate() {
             let changes: Vec<HistoryChange> = commit.iter().flat_map(|step| changes(&mut model, step)).collect();
             if !changes.is_empty() {
@@ -285,9 +285,9 @@ proptest! {
                 recent.show(number as u64 + 1);
             }
             if number % settles == 0 {
-                let rows = recent.leave(number as u64 + 1);
+                let rows = recent.freeze(number as u64 + 1);
                 put(&|transaction| rows.put_into(transaction).unwrap());
-                recent.left();
+                recent.drop_frozen();
             }
             check(History::current(recent.view(begin).unwrap()).unwrap(), &model);
         }

@@ -1,10 +1,10 @@
-//! Large payloads that are partly here or on their way: their transfers, their readers, and what earlier lives left.
+//! Large payloads that are partly here or on their way: their transfers, their readers, and what earlier runs left.
 //!
 //! 1. A payload has one [`Arrival`], shared by all its transfers and readers.
 //! 2. Verified bytes stay in `partial/` while the payload is missing. Their files are open while transfers use them; of
 //!    the payloads without transfers, the latest [`MAX_KEPT`] stay open. A transfer that brought nothing leaves
 //!    nothing.
-//! 3. Bytes that an earlier life left count only if they match the hash now. The first transfer that asks for them
+//! 3. Bytes that an earlier run left count only if they match the hash now. The first transfer that asks for them
 //!    reads them, so the time of a start does not depend on unfinished payloads.
 //! 4. Partial bytes are removed when the payload arrives another way, or is no longer missing.
 
@@ -111,19 +111,19 @@ struct Known {
 #[derive(Default)]
 pub(crate) struct Arrivals {
     known: Mutex<Known>,
-    /// Held while bytes that an earlier life left are read. This happens for one payload at a time, to spare the disk.
+    /// Held while bytes that an earlier run left are read. This happens for one payload at a time, to spare the disk.
     resuming: Mutex<()>,
     /// Counts the transfers that began. Readers that wait for one look again when it changes.
     begun: watch::Sender<u64>,
 }
 
 impl Arrivals {
-    /// Takes over what an earlier life left in `partial/`.
+    /// Takes over what an earlier run left in `partial/`.
     pub(crate) fn go_on_with(&self, left: BTreeMap<ContentHash, Partial>) {
         self.known.lock().left = left;
     }
 
-    /// Whether a transfer of that payload has begun, in this life or an earlier one.
+    /// Whether a transfer of that payload has begun, in this run or an earlier one.
     pub(crate) fn has_begun(&self, hash: ContentHash) -> bool {
         let known = self.known.lock();
         known.arriving.contains_key(&hash) || known.left.contains_key(&hash)
@@ -138,7 +138,7 @@ impl Arrivals {
         partial.map_or(0, |partial| partial.allocated())
     }
 
-    /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an earlier life left.
+    /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an earlier run left.
     pub(crate) fn join(&self, shared: &Shared, hash: ContentHash, size: u64) -> Result<Arc<Arrival>, StoreFault> {
         let no_room = |error: std::io::Error| StoreFault(format!("no room for payload {hash}: {error}"));
         if let Some(arrival) = self.join_known(hash, size)? {
@@ -204,7 +204,7 @@ impl Arrivals {
         self.begun.send_modify(|begun| *begun = begun.wrapping_add(1));
     }
 
-    /// Reads what an earlier life left, and keeps what matches the hash.
+    /// Reads what an earlier run left, and keeps what matches the hash.
     fn resume(&self, shared: &Shared, hash: ContentHash, size: u64) -> Option<Arrival> {
         let left = self.known.lock().left.get(&hash).cloned()?;
         let read = || {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::arrivals::Arrival;
 
 /// How long a reader waits for the next bytes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// No bytes came for a long while, or the transfers were given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +63,7 @@ impl Arriving {
     pub async fn wait_beyond(&mut self, offset: u64) -> Result<u64, Stalled> {
         let mut changed = self.arrival.changed.subscribe();
         let mut groups = changed.borrow_and_update().groups;
-        let mut deadline = Instant::now() + PATIENCE;
+        let mut deadline = Instant::now() + STALL_TIMEOUT;
         let mut wish = None;
         loop {
             {
@@ -84,7 +84,7 @@ impl Arriving {
             let now = changed.borrow_and_update().groups;
             if now != groups {
                 groups = now;
-                deadline = Instant::now() + PATIENCE;
+                deadline = Instant::now() + STALL_TIMEOUT;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Which payloads have been verified since the start.
 //!
-//! Payloads that were written or arrived in this life of the node were checked on their way in. Everything else is
+//! Payloads that were written or arrived in this run of the node were checked on their way in. Everything else is
 //! checked when it is first read: a small payload whole, a large one group by group. So a read of a range costs only
 //! the check of the groups that it touches.
 //!

@@ -26,7 +26,7 @@ use uuid::Uuid;
 use super::encoding;
 use crate::payloads::pins::Pins;
 use crate::tables::{self, KeyBytes, OwnerBytes, RetainedBytes};
-use crate::view::{Recent, View};
+use crate::view::{Memtables, View};
 use crate::writer::commit::Batch;
 use crate::{Usage, opening};
 
@@ -123,7 +123,7 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
 /// brings it to the disk.
 pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
     let begin = || Ok(database.begin_read()?);
-    let known: Usage = Recent::default().view(begin)?.meta(tables::USAGE)?.unwrap_or_default();
+    let known: Usage = Memtables::default().view(begin)?.meta(tables::USAGE)?.unwrap_or_default();
     let mut usage = Usage {
         payloads: known.payloads,
         payload_bytes: known.payload_bytes,
@@ -134,7 +134,7 @@ pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
     };
     let (pins, mut from) = (Pins::default(), Some([0; 24]));
     while let Some(start) = from {
-        let recent = Recent::default();
+        let recent = Memtables::default();
         let page = recent.view(begin)?;
         let page = page.range(tables::RECORDS, &start..)?.take(AT_ONCE);
         let page: Vec<_> = page
@@ -143,7 +143,7 @@ pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
         let mut batch = Batch::new(recent.change(0, begin)?, &pins, usage, BTreeSet::new());
         page.iter().try_for_each(|(key, record)| batch.follow(key, None, record))?;
         usage = batch.finish()?.0.usage;
-        opening::change(database, Durability::None, |transaction| recent.leave(0).put_into(transaction))?;
+        opening::change(database, Durability::None, |transaction| recent.freeze(0).put_into(transaction))?;
         let last = page.last().map(|(key, _)| tables::key_of(key)).filter(|_| page.len() == AT_ONCE);
         from = last.and_then(gossip_cdn_protocol::records::next_key).map(tables::key_bytes);
     }

@@ -33,8 +33,8 @@ impl Checkpoint {
     /// Begins to put all journal records before `until` into the tables.
     #[expect(clippy::disallowed_methods, reason = "it ends before the writer, which the app made a thread for")]
     pub(crate) fn begin(shared: &Arc<Shared>, until: u64) -> Result<Self, Error> {
-        // Do this here, between two batches: the next batch must not write into the rows that leave.
-        let (shared, rows) = (Arc::clone(shared), shared.recent.leave(until));
+        // Do this here, between two batches: the next batch must not write into the frozen memtable.
+        let (shared, rows) = (Arc::clone(shared), shared.recent.freeze(until));
         let progress = Checkpointed { until, bytes: shared.journal_backlog.load(Ordering::Relaxed) };
         shared.is_checkpointing.store(true, Ordering::Relaxed);
         let checkpoint = move || {
@@ -65,7 +65,7 @@ fn join(thread: JoinHandle<Result<(), Error>>) -> Result<(), Error> {
     thread.join().unwrap_or_else(|_| Err(Error::Corrupted("the thread that fills the tables panicked".to_owned())))
 }
 
-/// Puts rows that leave the memory into the tables, which then have all journal records before `until`.
+/// Writes a frozen memtable to the tables, which then have all journal records before `until`.
 pub(crate) fn put(shared: &Shared, rows: &Memtable, until: u64) -> Result<(), Error> {
     let mut transaction = shared.database.begin_write()?;
     // Without quick repair, redb reads the whole file at a start after a crash, payloads included.
@@ -74,6 +74,6 @@ pub(crate) fn put(shared: &Shared, rows: &Memtable, until: u64) -> Result<(), Er
     tables::note_journaled(&transaction, until)?;
     transaction.commit()?;
     shared.commits.fetch_add(1, Ordering::Relaxed);
-    shared.recent.left();
+    shared.recent.drop_frozen();
     Ok(())
 }

@@ -101,7 +101,7 @@ impl<'pins> Batch<'pins> {
         self.rows.insert(tables::META, tables::SECRET, &identity.secret[..]);
         self.rows.insert(tables::META, tables::INCARNATION, tables::to_json(&[], &identity.incarnation)?.as_slice());
         if let Some(papers) = &identity.papers {
-            self.note(tables::PAPERS, &tables::to_json(&[], papers)?);
+            self.note(tables::CREDENTIALS, &tables::to_json(&[], papers)?);
         }
         self.outcome.identity = Some(identity);
         Ok(())
@@ -446,7 +446,7 @@ mod tests {
     use super::*;
     use crate::fixture::{CLUSTER, Fixture, blob, content, noise, write};
     use crate::tables::StoreTable;
-    use crate::view::{Recent, View};
+    use crate::view::{Memtables, View};
 
     /// A blob whose only version names bytes that are here and not pinned.
     async fn uploaded(fixture: &Fixture) -> Record {
@@ -721,7 +721,7 @@ mod tests {
                 transaction.commit().unwrap();
             };
             put(&|transaction| tables::make(transaction).unwrap());
-            let (recent, pins) = (Recent::default(), Pins::default());
+            let (recent, pins) = (Memtables::default(), Pins::default());
             let (mut heard, mut usage, mut before) = (Heard::default(), Usage::default(), BTreeSet::new());
             for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
                 let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
@@ -756,10 +756,10 @@ mod tests {
                 recent.show(number + 1);
                 // Now and then the tables take the rows in memory.
                 if number % 3 == 2 {
-                    let rows = recent.leave(number + 1);
+                    let rows = recent.freeze(number + 1);
                     put(&|transaction| rows.put_into(transaction).unwrap());
                     if number % 2 == 0 {
-                        recent.left();
+                        recent.drop_frozen();
                     }
                 }
                 let rows = recent.view(|| Ok(database.begin_read()?)).unwrap();

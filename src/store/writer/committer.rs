@@ -56,7 +56,7 @@ impl Committer {
         let (outcome, rows) = changes.finish()?;
         self.log(&rows)?;
         self.shared.pins.spare(&outcome.collected);
-        self.shared.space.has_cache.store(outcome.usage.can_make_way(), Ordering::Relaxed);
+        self.shared.space.has_cache.store(outcome.usage.has_evictable(), Ordering::Relaxed);
         (*self.shared.usage.lock(), *self.shared.identity.lock()) = (outcome.usage, identity);
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Committer {
         shared.database.health().ail(Ailment::of(error));
         // Condemned payloads are not collected any more. Uploads that wait for that continue, and are refused.
         shared.pins.spare_all();
-        shared.database.read_on(shared.folder.database());
+        shared.database.open_read_only(shared.folder.database());
         let why = shared.database.health().ailment().map_or_else(|| error.to_string(), |ailment| ailment.why);
         self.fault = Some(StoreFault(why));
     }
@@ -127,7 +127,7 @@ impl Committer {
         match unless_damaged(commit) {
             Ok(outcome) => {
                 self.shared.usage.lock().clone_from(&outcome.usage);
-                self.shared.space.has_cache.store(outcome.usage.can_make_way(), Ordering::Relaxed);
+                self.shared.space.has_cache.store(outcome.usage.has_evictable(), Ordering::Relaxed);
                 if let Some(identity) = &outcome.identity {
                     self.shared.identity.lock().clone_from(identity);
                 }
@@ -165,7 +165,7 @@ impl Committer {
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::Vault(change, _) => changes.change_vault(*change)?,
                 Request::Scrub(state, _) => changes.note(tables::SCRUB, state),
-                Request::Payload(..) | Request::Reopen(_) | Request::MakeWay(_) | Request::Wake => (),
+                Request::Payload(..) | Request::Reopen(_) | Request::Evict(_) | Request::Wake => (),
             }
         }
         changes.evict(self.shared.excess(), &self.shared)?;
@@ -231,7 +231,7 @@ impl Committer {
     fn checkpoint_all(&mut self) -> Result<(), Error> {
         self.await_checkpoint()?;
         let until = self.journal.sequence();
-        checkpoint::put(&self.shared, &self.shared.recent.leave(until), until)?;
+        checkpoint::put(&self.shared, &self.shared.recent.freeze(until), until)?;
         self.journal.restart();
         self.shared.journal_backlog.store(0, Ordering::Relaxed);
         Ok(())

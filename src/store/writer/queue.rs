@@ -48,7 +48,7 @@ pub(crate) enum Request {
     /// Opens the store again.
     Reopen(Reply),
     /// Waits for a commit, which removes the cache that is in the way.
-    MakeWay(Reply),
+    Evict(Reply),
     /// Makes the writer look at released pins, noted damage, and rows that are due for the tables.
     Wake,
 }
@@ -66,7 +66,7 @@ impl Request {
         match self {
             Self::Persist(_, rows, _) => rows,
             Self::Payload(row, _) => std::slice::from_ref(row),
-            Self::Key(..) | Self::Scrub(..) | Self::Vault(..) | Self::Reopen(_) | Self::MakeWay(_) | Self::Wake => &[],
+            Self::Key(..) | Self::Scrub(..) | Self::Vault(..) | Self::Reopen(_) | Self::Evict(_) | Self::Wake => &[],
         }
     }
 
@@ -77,7 +77,7 @@ impl Request {
             | Self::Scrub(_, reply)
             | Self::Vault(_, reply)
             | Self::Reopen(reply)
-            | Self::MakeWay(reply) => Some(reply),
+            | Self::Evict(reply) => Some(reply),
             Self::Payload(_, reply) => reply,
             Self::Wake => None,
         }
