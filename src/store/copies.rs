@@ -1,4 +1,4 @@
-//! What placement reads about payloads: their copies here, and the records that claim them.
+//! Queries for replica placement: which payloads this node has a copy of, and which records refer to them.
 
 use std::ops::Bound;
 

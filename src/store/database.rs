@@ -1,10 +1,10 @@
-//! The database and its file, which can be reopened while the handles to the store stay valid.
+//! The database file. It can be closed and reopened while handles to the store stay valid.
 //!
-//! After a fault of its file redb refuses every operation, reads included. Until the file is reopened, the store reads
-//! the last commit through an [`Overlay`], which writes nothing to the file.
+//! After an I/O error, redb refuses every operation, including reads. So until the file is reopened, the store serves
+//! the last commit through a read-only [`Overlay`].
 //!
-//! 1. Two databases are never open on the file. When one is opened, the one before can no longer read or write.
-//! 2. Every fault of the file is reported to the [`Health`].
+//! 1. At most one database is open on the file. Opening a new one ends all access by the previous one.
+//! 2. Every I/O error on the file is reported to [`Health`], which marks the store as degraded.
 
 pub(super) mod health;
 pub(super) mod overlay;

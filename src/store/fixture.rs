@@ -1,4 +1,4 @@
-//! Stores for tests. Each has its own folder and its own writer thread.
+//! Test fixtures. Each test store has its own temporary folder and its own writer thread.
 
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;

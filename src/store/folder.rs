@@ -1,20 +1,21 @@
-//! The data folder: its layout, its lock, and the format file that says which cluster it belongs to.
+//! The data folder: its layout, its lock, and the format file that records its format version and its cluster.
 //!
 //! ```text
-//! DIR/store.json     the format_file: format and cluster, readable before anything else is touched
-//! DIR/lock           held for as long as a store is open
-//! DIR/store.redb     records, small payloads, members, messages, the key of the node
-//! DIR/journal        what store.redb does not have durably yet
-//! DIR/payloads/ab/   large payloads, by the first byte of the hash: <hash>, and its tree <hash>.obao if longer than 1 MiB
-//! DIR/partial/       large payloads of which some bytes are here: <hash>.<size>.<n> and its tree beside it
+//! DIR/store.json     the format file; it is checked before anything else is touched
+//! DIR/lock           locked while the store is open
+//! DIR/store.redb     the database: records, small payloads, members, messages, the node's private key
+//! DIR/journal        the write-ahead log: commits that are not yet durable in store.redb
+//! DIR/payloads/ab/   large payloads by the first byte of their hash: <hash>, and <hash>.obao (Merkle tree) above 1 MiB
+//! DIR/partial/       partly transferred payloads: <hash>.<size>.<n>, each with its Merkle tree
 //! DIR/uploads/       the parts of multipart uploads
-//! DIR/acme/          certificates that the node got by itself, with their keys; the store does not touch them
-//! DIR/tmp/           uploads under way; emptied at start
+//! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
+//! DIR/tmp/           uploads in progress; emptied at startup
 //! ```
 //!
-//! 1. A folder of another cluster, or of a format that this release cannot read, is refused before it is written to.
-//! 2. A file gets its final name only after its bytes are on disk. The name is on disk when [`Folder::place`] returns.
-//! 3. A database gets its name only when it is complete, so a folder opens even after a crash during its first start.
+//! 1. A folder of another cluster or another format version is refused before anything is written to it.
+//! 2. Files are published atomically: fsync of the file, rename, fsync of the directory ([`Folder::place`]).
+//! 3. A new database is created in `tmp/` and renamed when it is complete, so a crash during the first start is
+//!    harmless.
 
 mod direct;
 pub(super) mod faults;

@@ -1,14 +1,10 @@
-//! The message history on disk. The rows of every history that the node ever belonged to share the same tables.
+//! Stores the message history, including the Paxos state. A node may have belonged to several histories; they share the
+//! same tables. This module has the reads, [`changes`] has the writes, and [`rows`] has the encoding.
 //!
-//! | module | subject |
-//! |---|---|
-//! | `rows` | keys and values |
-//! | `changes` | what a commit changes in them |
-//! | this one | reads them |
-//!
-//! 1. Everything is read as of one moment: later changes do not show in a [`History`].
-//! 2. How much a start reads depends on the undelivered messages and the origins, not on the length of the history.
-//! 3. When the node leaves a history for another one, the old one stays as it was, readable under its id.
+//! 1. A [`History`] is a snapshot: later commits do not change it.
+//! 2. The cost of startup depends on the number of undelivered messages and of senders, not on the length of the
+//!    history.
+//! 3. When the node switches to another history, the old one is kept unchanged under its id.
 
 mod changes;
 pub(super) mod rows;

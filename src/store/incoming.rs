@@ -1,10 +1,11 @@
-//! Large payloads on their way from peers.
+//! Resumable transfers of large payloads from peers.
 //!
-//! 1. Only groups that match the hash are written, counted and shown to readers.
-//! 2. Verified bytes are kept, so that other transfers and later runs of the node continue from there ([`arrivals`]).
-//! 3. Transfers of a payload share the work: each takes the next part that no other has
+//! 1. Bytes are verified against the payload's Merkle tree in groups of 16 KiB. Only verified groups are written,
+//!    counted and shown to readers.
+//! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart ([`arrivals`]).
+//! 3. Several peers can send one payload in parallel: each transfer takes the next part that no other transfer has
 //!    ([`gossip_cdn_protocol::parts`]).
-//! 4. When all parts are here, the first transfer that finishes makes the payload durable. The others wait for it.
+//! 4. When all parts have arrived, the first transfer to finish makes the payload durable, and the others wait for it.
 
 pub(super) mod arrivals;
 pub(super) mod arriving;

@@ -1,22 +1,21 @@
-//! The journal is a write-ahead log. It holds what is durable and not in the database yet, in a file to which each
-//! record is appended with one synchronous write.
+//! The journal is the write-ahead log (WAL). It holds commits that are durable but not yet checkpointed into the
+//! database. Each commit is appended as one record, followed by one fsync.
 //!
 //! ```text
-//! record   sequence (8), length of the body (4), checksum (16), the body, zeros to the end of the block
+//! record   sequence number (8), length of the body (4), checksum (16), body, zero padding to the end of the block
 //! ```
 //!
-//! Integers are big-endian. The checksum is BLAKE3 over sequence and body, with a key that only this folder's database
-//! knows. So bytes that a client or peer has stored here cannot pass for a record.
+//! Integers are big-endian. The checksum is a keyed BLAKE3 hash of the sequence number and the body. The key is secret,
+//! so a client or peer cannot upload bytes that recovery would mistake for a record.
 //!
-//! 1. An appended record is on disk. Before the first append the file is filled with zeros to its full size, so that an
-//!    append changes no metadata.
-//! 2. A record is overwritten only after the database has it durably ([`Journal::restart`], [`Journal::release`]). Each
-//!    record begins a new block.
-//! 3. A start reads a prefix of the appended records, with every record whose append was reported. If the last record
-//!    is cut or damaged, its append was not reported, and it is wiped. If another record follows a damaged one, the
-//!    damaged one was whole once, and that is an error.
-//! 4. The file is bounded. A record that does not fit is refused, and goes into the database. Appends go to one half of
-//!    the file while the database takes the records of the other.
+//! 1. A record is durable when its append returns. The file is preallocated with zeros, so an append changes no file
+//!    system metadata.
+//! 2. A record is overwritten only after its checkpoint is durable ([`Journal::restart`], [`Journal::release`]). Each
+//!    record starts a new block.
+//! 3. Recovery replays a prefix of the records that includes every acknowledged one. An invalid last record is treated
+//!    as a torn write and erased. An invalid record that is followed by a valid one is corruption, and recovery fails.
+//! 4. The file has a fixed size. Appends go to one half while the other half is checkpointed. A record that is too
+//!    large for one half is refused, and the caller writes it directly to the database.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

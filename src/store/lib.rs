@@ -1,37 +1,38 @@
-//! What a node keeps: records, members, messages and small payloads in one database, large payloads in files beside it.
+//! The storage engine of a node. Records, members, messages and small payloads are stored in one embedded database
+//! (redb). Large payloads are content-addressed files next to it.
 //!
 //! ```text
-//!  core's Persist, payload rows ──> bounded queue ──> Writer (one thread) ──> journal, one synchronous write ──> answers
-//!                                                                            └──> rows in memory ──> tables, thousands at once
-//!  clients' bytes ──> Upload ───────────┐
-//!  peers' bytes ────> Incoming ─────────┴──> files, durable before their rows; unlinked when no record claims them
-//!  readers ─────────> views of tables and memory, open files
+//!  changes from the core ──> bounded queue ──> writer thread ──> journal (write-ahead log), one fsync per batch
+//!                                                            └─> memtable ──checkpoint──> database tables
+//!  uploads from clients ──┐
+//!  transfers from peers ──┴──> payload files, garbage-collected when no record refers to them
+//!  readers ──────────────────> snapshots of the tables and the memtable, and open payload files
 //! ```
 //!
-//! 1. The writer answers a request only after its commit is on disk. A commit covers a prefix of the queue.
-//! 2. A record is never durable before the payload that its client uploaded.
-//! 3. A payload file gets its name only after its bytes are on disk, and its row only after that.
-//! 4. Readers see committed state only, and never wait for the writer.
-//! 5. After a disk fault the store writes nothing and keeps serving reads, until it is reopened ([`Store::reopen`]).
+//! 1. A write is acknowledged only after its commit is durable. Writes commit in the order in which they were queued.
+//! 2. A record never becomes durable before the payload that the client uploaded with it.
+//! 3. A payload file is synced, then renamed to its final name, and only then added to the database.
+//! 4. Readers see only committed state, and never wait for the writer.
+//! 5. After a disk error the store is degraded: it serves reads but refuses writes until [`Store::reopen`] succeeds.
 //!
 //! | module | subject |
 //! |---|---|
-//! | `folder` | layout, lock, format file, files; `direct`: writes around the page cache; `faults`: disk faults that tests inject |
-//! | `database` | the database file, which can be reopened; `health`: well or ailing; `overlay`: reads the database without writing to its file |
-//! | `tables` | names, keys and values of the tables; `encoding`: records as bytes; `indexes`: behind the lists of blobs; `rows`: finds and removes damaged ones |
-//! | `journal` | the write-ahead log: rows that are durable before the tables have them |
-//! | `view` | tables and journal read as one; `memtable`: the rows that only the journal has |
-//! | `writer` | requests wait in `queue`, become rows in `commit` and durable batches in `committer`; `checkpoint`: moves rows from the journal into the tables |
-//! | `upload`, `multipart` | payloads from clients, whole and in parts |
-//! | `incoming` | large payloads on their way from peers; `arrivals`: which of their bytes are here; `arriving`: their readers |
-//! | `payloads` | reads payloads; `tree`: their hash trees; `pins`: payloads that must not be collected; `hot`: a memory cache of files that are read often; `verified`: payloads that were checked since the start; `damage`: copies that failed the check |
-//! | `space`, `copies` | the bytes that the node gives, and its cache; what placement reads |
-//! | `vault` | an object store behind the disk; `porter`: sends, recalls and deletes; `object`: reads |
-//! | `queries` | what the protocol core reads |
-//! | `history` | messages: what is kept, decided and delivered |
-//! | `list`, `objects` | pages of blobs, and of the keys in a bucket |
-//! | `scrub` | reads and checks everything at intervals; `inspection`: checks one payload |
-//! | `opening` | the first transaction: identity, incarnation, sweep |
+//! | `folder` | the layout of the data folder, its lock and its format file; direct I/O; fault injection |
+//! | `opening` | startup and crash recovery |
+//! | `database` | the database file, and the read-only degraded mode |
+//! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
+//! | `journal` | the write-ahead log |
+//! | `view` | snapshot reads (MVCC) over the tables and the memtables |
+//! | `writer` | the write queue, group commit, checkpoints, garbage collection, cache eviction |
+//! | `upload`, `multipart` | payloads from clients, whole or in parts |
+//! | `incoming` | resumable transfers of large payloads from peers |
+//! | `payloads` | verified reads, Merkle trees, pins, and the memory cache |
+//! | `scrub` | the periodic check for bit rot |
+//! | `space`, `reserve` | the storage limit, and what happens when the disk is full |
+//! | `vault` | the remote tier: offloading payload files to an object store |
+//! | `queries`, `copies` | what the protocol core reads |
+//! | `history` | the message history and its Paxos state |
+//! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
 
 mod copies;
 mod database;

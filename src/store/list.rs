@@ -1,7 +1,7 @@
-//! Pages of blobs, in the orders that have an index.
+//! Paginated listings of blobs, in each order that has an index.
 //!
-//! A cursor is the key of the last entry of a page. So a page costs one seek and its entries, however deep it lies.
-//! Changes between two pages neither repeat nor skip a blob, unless that blob itself moved.
+//! The cursor is the index key of the last entry of the previous page (keyset pagination). So every page costs one seek
+//! plus its entries. Writes between two pages do not repeat or skip a blob, unless they move that blob in the order.
 
 use std::ops::Bound;
 

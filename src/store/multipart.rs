@@ -1,13 +1,14 @@
-//! Multipart uploads: payloads that clients send in parts, in any order, over days.
+//! Multipart uploads: a client sends a payload in parts, in any order, possibly over several days.
 //!
 //! ```text
-//! DIR/uploads/<id>/plan      what the upload will become, as JSON
-//! DIR/uploads/<id>/<number>  the bytes of a part, then its description as JSON, then the length of that JSON (8)
+//! DIR/uploads/<id>/plan      the bucket, key and headers of the future object, as JSON
+//! DIR/uploads/<id>/<number>  the bytes of a part, then its metadata as JSON, then the length of that JSON (8)
 //! ```
 //!
-//! 1. A part is one file, which gets its name when it is durable. So it is whole or absent, also after a crash.
-//! 2. Parts stay at this node. Other nodes hear only of the payload that is made of them.
-//! 3. A part that changed on the disk cannot be read to its end.
+//! 1. Each part is one file, which is renamed into place after fsync. After a crash, a part is either complete or
+//!    absent.
+//! 2. Parts are not replicated. Other nodes learn only about the completed object.
+//! 3. Reading a part verifies its hash, and ends with an error if the part is corrupt.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

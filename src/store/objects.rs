@@ -1,12 +1,12 @@
-//! The index of objects, and pages of it.
+//! The index of the objects in buckets, and paginated listings by prefix and delimiter.
 //!
 //! ```text
-//! key    owner (4), bucket, a zero, key
-//! value  stamp (8), BLAKE3 (32), size, entity tag or an empty text
+//! key    owner (4), bucket, a zero byte, key
+//! value  stamp (8), BLAKE3 (32), size, ETag or an empty string
 //! ```
 //!
-//! 1. Keys are in the order of their bytes, as in S3. Some clients delete files if a list has another order.
-//! 2. A page reads no record. It costs one seek, and one more for each folder, however much lies in that folder.
+//! 1. Keys are sorted by their bytes, as in S3. Some sync clients delete files if a listing has any other order.
+//! 2. A listing reads only this index. A page costs one seek, plus one for each folder (common prefix) on it.
 
 use gossip_cdn_protocol::object::{Object, TAG};
 use gossip_cdn_protocol::owner::OwnerId;

@@ -1,12 +1,13 @@
-//! Opens a store: the first transaction and the sweep.
+//! Startup and crash recovery.
 //!
-//! 1. The incarnation is on disk before other nodes hear it, and greater than in every life before.
-//! 2. Rows that only the journal has are in memory before anything is read.
-//! 3. What a crash left halfway is removed: temporary files, payloads that no record claims, and payload files that no
-//!    row names. Partial bytes of a payload that is still missing stay.
-//! 4. Damaged records are removed ([`super::tables::rows`]). A database that is damaged elsewhere is refused, or still
-//!    reads as what was written.
-//! 5. A store that failed is reopened by the same steps, in a new life. What this process still needs is not removed.
+//! 1. Every start increases the node's incarnation number, and makes it durable before other nodes can see it.
+//! 2. The journal is replayed into the memtable before anything is read.
+//! 3. Leftovers of a crash are deleted: temporary files, payloads that no record refers to, and payload files that are
+//!    not in the database. Partial transfers of payloads that are still needed are kept.
+//! 4. Corrupt records are removed ([`super::tables::rows`]). If the database is corrupt elsewhere or lacks a table, the
+//!    store either refuses to open or still returns only what was written.
+//! 5. A degraded store is reopened by the same steps, which start a new generation. Payloads that running uploads have
+//!    pinned are kept.
 
 use std::fs::File;
 use std::io::ErrorKind;

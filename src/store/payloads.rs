@@ -1,12 +1,12 @@
-//! Reading payloads, and encoding them for peers.
+//! Reads payloads for clients, and encodes them for peers. Reads verify the content hash to detect bit rot.
 //!
-//! 1. The first read of a payload after a start is checked before a byte of it is sent ([`verified`]). Peers always get
-//!    checked groups only.
-//! 2. A copy that fails its check no longer counts as here, from that moment on ([`damage`]). The same holds if its
-//!    file is gone, has another length, or cannot be read by the disk.
+//! 1. The first time that bytes are read after startup, they are verified before they are sent ([`verified`]). Bytes
+//!    for peers are verified every time.
+//! 2. A copy that fails verification counts as missing from then on ([`damage`]). So does a copy whose file is missing,
+//!    has the wrong length, or gives an I/O error.
 //!
-//! An open file survives the collection of its payload. The file is unlinked, and its bytes are freed when the last
-//! reader closes it.
+//! Garbage collection does not interrupt a reader: the file is unlinked, and its space is freed when the last reader
+//! closes it.
 
 pub(super) mod damage;
 pub(super) mod hot;

@@ -1,12 +1,10 @@
-//! How much of the disk is free, and how much of that is kept in reserve.
+//! Handles a full disk (ENOSPC) by keeping some space in reserve.
 //!
-//! The reserve lets deletes, receipts and the database's own work go on when the disk is full. When nothing else is
-//! free:
+//! The reserve lets deletes, acks and the database's own bookkeeping continue. When only the reserve is left:
 //!
-//! 1. Uploads and messages are refused with 507. Downloads and deletes go on.
-//! 2. The node takes no records of other nodes, except deletes of blobs known here.
-//! 3. If a write fails all the same, the store is read-only until there is room. Then it is reopened
-//!    (`driver/mending.rs`).
+//! 1. Uploads and messages are refused with status 507. Downloads and deletes still work.
+//! 2. The node accepts no records from other nodes, except deletes of blobs that it already has.
+//! 3. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space is available again.
 
 use std::io;
 use std::sync::atomic::Ordering;

@@ -1,11 +1,12 @@
-//! The scrub reads every payload once in an interval, at a bounded pace. Damaged payloads are fetched again.
+//! The scrub detects bit rot: it periodically reads every payload and verifies its hash, at a limited rate.
 //!
-//! 1. A scrub reads and checks once everything that is here when it begins, and stays. Restarts of the node do not
-//!    begin it anew.
-//! 2. It reads at most [`Pace::rate`] bytes a second, in steps of 1 MiB on the blocking pool. Readers hardly notice it.
-//! 3. It continues after the store failed and was reopened.
-//! 4. A payload that it finds damaged is missing from then on, and is fetched from another node, like one that a reader
-//!    finds (`store/payloads.rs`).
+//! 1. A scrub checks every payload that exists from its start to its end. After a restart of the node, it resumes from
+//!    its last saved position.
+//! 2. It reads at most [`Pace::rate`] bytes per second, in steps of 1 MiB on the blocking pool, to leave the disk to
+//!    clients.
+//! 3. It also resumes after a degraded store is reopened.
+//! 4. A corrupt payload counts as missing and is fetched again from another node, just as when a reader finds it
+//!    ([`crate::payloads`]).
 
 pub(crate) mod inspection;
 

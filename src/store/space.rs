@@ -1,9 +1,11 @@
-//! The space that a node gives to payloads, and the cache that fills what kept copies leave of it.
+//! Enforces the storage limit (`--space`). Replicas that the node must keep come first, and cached copies use the rest.
 //!
-//! 1. Uploads and transfers book their bytes before they write them. Kept and booked bytes never exceed the space.
-//! 2. Cache counts as room: the writer removes it before booked bytes are written (`writer/commit/eviction.rs`).
-//! 3. Cache also leaves [`HEADROOM`] of the disk free, so that it never keeps records out.
-//! 4. The spare files of [vaulted](crate::vault) payloads make way like cache, and after it. They stay if the vault is lost.
+//! 1. Uploads and transfers reserve (book) space before they write. Kept and booked bytes never exceed the limit.
+//! 2. Cached copies count as free space: the writer evicts them before booked bytes are written
+//!    (`writer/commit/eviction.rs`).
+//! 3. The cache also leaves [`HEADROOM`] free on the disk, so that it never prevents records from being stored.
+//! 4. Local files of payloads that are in the [remote tier](crate::vault) are evicted too, after the cached copies.
+//!    They are not evicted while the remote tier's marker is missing or belongs to another node.
 
 use std::collections::BTreeMap;
 use std::io;

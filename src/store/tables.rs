@@ -1,8 +1,8 @@
-//! The tables of the database: their names and the layout of their keys and values.
+//! The database schema: the names of the tables, and the layout of their keys and values.
 //!
-//! 1. No table is named anywhere else.
-//! 2. A name carries the version of its layout. A new layout gets a new table, so no release misreads older bytes.
-//! 3. The order of keys is that of their bytes. Numbers in them are big-endian, so they are in numeric order.
+//! 1. Every table is defined here and nowhere else.
+//! 2. A table's name includes the version of its layout. A new layout gets a new table, so old rows are never misread.
+//! 3. Keys sort by their bytes. Numbers in keys are big-endian, so they sort numerically.
 
 pub(super) mod encoding;
 pub(super) mod indexes;

@@ -1,10 +1,10 @@
-//! Payloads from clients. Their length and hash are not known in advance.
+//! Streams an upload from a client to disk. Its length and hash are not known in advance.
 //!
-//! 1. The memory does not grow with the payload: a block is collected while the one before it is hashed and written on
-//!    the blocking pool.
-//! 2. An upload that is dropped, fails, or is never finished leaves nothing.
-//! 3. A record that is persisted after [`Upload::finish`] is never durable without its payload. The bytes of a small
-//!    payload become durable in the same commit. A larger one has a file, which is durable before `finish` returns.
+//! 1. Memory use is constant: one block is buffered while the previous block is hashed and written on the blocking
+//!    pool.
+//! 2. An upload that fails or is dropped leaves nothing behind.
+//! 3. A record written after [`Upload::finish`] is never durable without its payload. A small payload is stored in the
+//!    same commit as the record. A large payload is a file, which is synced with fsync before `finish` returns.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;

@@ -1,16 +1,18 @@
-//! The vault: an object store that keeps the bytes of payload files, so that the disk is only their cache.
+//! The remote tier (tiered storage): payload files are offloaded to an object store, and the local disk is their cache.
 //!
 //! ```text
-//!  unsent ──the porter sends it──> vaulted, with a spare file ──room is short──> vaulted only
-//!                                                             <──a client reads──
+//!  unsent ──upload──> offloaded, with a spare local file ──eviction──> only in the remote tier
+//!                                                        <──recall, after a client reads it──
 //! ```
 //!
-//! 1. A file goes only after the vault has its object and a commit says so.
-//! 2. No object name is used twice. So a delete that arrives late cannot hit a later copy of the same payload.
-//! 3. Every byte from the vault is checked, at every read. Hash trees and small payloads stay on the disk.
-//! 4. The node uses the vault only while its marker names the node. A vault that fails otherwise loses no copy.
+//! 1. A local file is evicted only after its upload has succeeded and a commit has recorded that.
+//! 2. Object names are never reused, so a delayed delete cannot remove a later copy of the same payload.
+//! 3. Bytes from the remote tier are verified on every read. Merkle trees and small payloads stay on the local disk.
+//! 4. A marker object holds the id of the node that owns the prefix. The node uses the remote tier only while the
+//!    marker has its own id. An outage of the object store does not count as data loss.
 //!
-//! The core knows nothing of this: a vaulted payload is a kept copy. `writer/commit/vaulting.rs` changes the rows.
+//! The protocol core is unaware of the remote tier: it sees an offloaded payload as an ordinary local copy.
+//! `writer/commit/vaulting.rs` updates the tables.
 
 pub(crate) mod object;
 mod porter;

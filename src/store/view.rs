@@ -1,10 +1,12 @@
-//! Everything that is committed, as of one moment: the tables, and above them the rows that only the journal has.
+//! Snapshot reads (MVCC). A [`View`] merges the database tables with the memtables, which hold the newer commits.
 //!
-//! 1. A [`View`] does not change, whatever is committed later.
-//! 2. Rows go from the journal into memory, and from there into the tables. A view always finds them in one of the two.
-//! 3. Readers do not wait for commits, and commits do not wait for readers.
+//! 1. A view never changes, whatever is committed later.
+//! 2. A committed row is first in the active memtable, then in a frozen one during a checkpoint, and finally in the
+//!    tables. A view finds it at every stage.
+//! 3. Readers and commits never wait for each other.
 //!
-//! The journal bounds the rows in memory. Drop a view soon: until then the database cannot reuse its pages.
+//! The size of the journal bounds the memtables. Drop a view promptly: the database cannot reuse pages that a view can
+//! still see.
 
 pub(super) mod memtable;
 

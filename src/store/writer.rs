@@ -1,9 +1,9 @@
-//! The one writer thread. It takes requests from a bounded queue and commits them in batches ([`committer`]). All
-//! requests of a batch are answered together (group commit).
+//! The single writer thread, which does group commit: it takes a batch of requests from a bounded queue, makes them
+//! durable with one fsync ([`committer`]), and acknowledges them together.
 //!
-//! 1. Requests become durable in the order in which they were queued: a commit covers a prefix of the queue.
-//! 2. After a fault, the batch and all requests behind it fail with that fault. Requests that were queued before the
-//!    store is reopened are not written afterwards.
+//! 1. Requests become durable in the order in which they were queued.
+//! 2. After a disk error, the current batch and all later requests fail with that error. Requests that were queued
+//!    before the store is reopened are never written.
 
 pub(super) mod checkpoint;
 pub(super) mod commit;

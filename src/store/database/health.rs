@@ -1,6 +1,6 @@
-//! Whether the store is well or ailing, and why.
+//! Tracks whether the store is healthy or degraded (read-only after a disk error), and why.
 //!
-//! 1. The first fault is reported and logged. Faults that follow are not, until the store is well again.
+//! 1. Only the first error is recorded and logged. Later errors are ignored until the store has recovered.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

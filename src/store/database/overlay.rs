@@ -1,10 +1,10 @@
-//! A file that is only read, with the writes to it kept in memory.
+//! A copy-on-write overlay that opens the database without writing to its file: writes are kept in memory.
 //!
-//! redb writes a little when it opens a database: a flag that it is open, and some bookkeeping. A disk that takes no
-//! writes would refuse that, and nothing needs it later.
+//! redb writes a flag and some bookkeeping whenever it opens a database. A full or failing disk would refuse these
+//! writes, and they are not needed later.
 //!
-//! 1. The file below does not change.
-//! 2. After the overlay is closed, it does not read the file either.
+//! 1. The underlying file never changes.
+//! 2. After the overlay is closed, it no longer reads the file.
 
 use std::fs::File;
 use std::io;

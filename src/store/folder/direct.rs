@@ -1,11 +1,10 @@
-//! Writes around the page cache (`O_DIRECT`).
+//! Direct I/O: writes that bypass the page cache (`O_DIRECT`).
 //!
-//! A payload's file is written once, and not read before it is on disk. A copy in the page cache would take memory, and
-//! costs four times the processor time (`proposals/0017-bytes.md`).
+//! A payload file is written once, and is not read until it is durable. Writing it through the page cache would use
+//! memory and take four times the CPU time (`proposals/0017-bytes.md`).
 //!
-//! 1. The content of a file does not depend on whether that works. If the file system refuses a direct write, the bytes
-//!    go through the cache.
-//! 2. Nothing is durable before the file is synced.
+//! 1. If the file system refuses a direct write, the bytes go through the page cache. The file's content is the same.
+//! 2. Direct writes are not durable until the file is synced with fsync.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Disk faults that tests inject. Outside tests this module never fails.
+//! Fault injection: tests use this module to make disk operations fail. Outside tests it does nothing.
 
 use std::fs::File;
 use std::io;

@@ -1,10 +1,10 @@
-//! Applies the changes of a commit to the history.
+//! Applies the changes of a commit to the message history.
 //!
-//! 1. Slots are decided and messages are delivered in order and without gaps. A change that breaks this rule fails its
-//!    batch, and the store writes nothing more until it is reopened.
-//! 2. When the node joins its first history, the rows under the nil id are removed. The commit with [`HistoryChange::Join`]
-//!    brings their messages again.
-//! 3. A kept conditional write of the current history claims its payload.
+//! 1. Slots are decided and messages are delivered in order, without gaps. A change that breaks this rule fails its
+//!    whole batch, and the store is degraded until it is reopened.
+//! 2. Messages accepted before the node has a history are stored under the nil id. Joining the first history removes
+//!    these rows; the commit with [`HistoryChange::Join`] stores the messages again under the new id.
+//! 3. A pending conditional write in the current history protects its payload from garbage collection.
 
 use std::collections::BTreeMap;
 

@@ -1,27 +1,29 @@
-//! The rows of a history: their keys, which begin with the id of the history, and their values.
+//! The on-disk encoding of the message history. Every key starts with the id of the history.
 //!
-//! | table | key | value |
+//! | table | rest of the key | value |
 //! |---|---|---|
 //! | [`tables::HISTORIES`] | | [`HistoryState`], as JSON |
-//! | [`tables::SLOTS`] | slot | its batch; then the ballot, if the batch was accepted here before a decision |
-//! | [`tables::CHAIN`] | decided slot | its chained hash |
-//! | [`tables::KEPT`] | name of a message that is not delivered | the message |
-//! | [`tables::PLACES`] | index | time of delivery, slot and number (0 for a causal message); then a causal message itself, or the name of an ordered one and its entry in the slot |
-//! | [`tables::INDEXES`] | name of a message | index |
-//! | [`tables::FIRSTS`] | slot | index of the first message delivered from it |
-//! | [`tables::LAST`] | origin and channel | sequence of the last message delivered |
+//! | [`tables::SLOTS`] | slot | its batch, followed by the ballot if this node accepted it before the decision |
+//! | [`tables::CHAIN`] | decided slot | the hash chain up to that slot |
+//! | [`tables::KEPT`] | id of an undelivered message | the message |
+//! | [`tables::PLACES`] | delivery index | delivery time, slot, number, and the message or a reference to it |
+//! | [`tables::INDEXES`] | message id | delivery index |
+//! | [`tables::FIRSTS`] | slot | delivery index of its first message |
+//! | [`tables::LAST`] | origin and channel | sequence number of the last delivered message |
+//!
+//! A causal message is stored in its row of `PLACES`, with slot and number 0. An ordered message is stored in its slot,
+//! and the row has only its id and its position in that slot.
 //!
 //! ```text
-//! message  origin (16), channel (1), sequence, slot of the frontier, names of the frontier, media type,
+//! message  origin (16), channel (1), sequence, slot of the frontier, ids in the frontier, media type,
 //!          kind of body (1), body, time
 //! ```
 //!
-//! Numbers and lengths in values are LEB128. Names and hashes are stored as they are. Before a node belongs to a
-//! history, the id is nil.
+//! Numbers and lengths in values are LEB128 varints. Until the node joins a history, the history id is nil.
 //!
-//! 1. Slots up to [`HistoryState::decided`] are decided. Later slots hold what was accepted. So a batch that is decided as it
-//!    was accepted is written once.
-//! 2. Bytes that this module did not write are an error, never a panic. Reading takes no more memory than their size.
+//! 1. Slots up to [`HistoryState::decided`] are decided, and later slots hold accepted proposals. So a batch that is
+//!    accepted and then decided is written only once.
+//! 2. Decoding corrupt bytes returns an error and never panics. It allocates no more memory than the size of the input.
 
 use std::collections::BTreeSet;
 

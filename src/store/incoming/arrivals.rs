@@ -1,12 +1,11 @@
-//! Large payloads that are partly here or on their way: their transfers, their readers, and what earlier runs left.
+//! Tracks partly received payloads: their running transfers, their readers, and partial files from before a restart.
 //!
-//! 1. A payload has one [`Arrival`], shared by all its transfers and readers.
-//! 2. Verified bytes stay in `partial/` while the payload is missing. Their files are open while transfers use them; of
-//!    the payloads without transfers, the latest [`MAX_KEPT`] stay open. A transfer that brought nothing leaves
-//!    nothing.
-//! 3. Bytes that an earlier run left count only if they match the hash now. The first transfer that asks for them
-//!    reads them, so the time of a start does not depend on unfinished payloads.
-//! 4. Partial bytes are removed when the payload arrives another way, or is no longer missing.
+//! 1. Each payload has one [`Arrival`], shared by all its transfers and readers.
+//! 2. Verified bytes stay in `partial/` as long as the payload is missing. The files stay open while a transfer uses
+//!    them, and for the [`MAX_KEPT`] most recent idle payloads. A transfer that received nothing leaves no files.
+//! 3. Partial files from before a restart are verified again. This happens when a transfer first needs them, so they do
+//!    not slow down startup.
+//! 4. Partial files are deleted when the payload arrives by another route, or is no longer needed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

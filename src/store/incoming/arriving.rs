@@ -1,4 +1,4 @@
-//! Readers of a large payload while it arrives.
+//! Lets a client read a large payload while it is still being transferred from a peer.
 
 use std::fs::File;
 use std::sync::Arc;

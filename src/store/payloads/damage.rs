@@ -1,10 +1,10 @@
-//! Payloads whose copy here is damaged, until their rows are removed.
+//! Tracks corrupt (damaged) copies of payloads, from their detection until the next commit removes them.
 //!
-//! 1. Once damage is noted, the payload is no longer here for readers, peers and transfers, although its rows stay
-//!    until the next commit.
-//! 2. The writer checks each note again ([`Evidence`]). A good copy that has replaced the damaged one meanwhile stays.
+//! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as missing.
+//! 2. The writer checks each report again before it removes the copy ([`Evidence`]), because a good copy may have
+//!    replaced the corrupt one in the meantime.
 //!
-//! The notes are bounded by the reads under way.
+//! The number of reports is bounded by the number of running reads.
 
 use std::collections::BTreeMap;
 use std::fs::File;

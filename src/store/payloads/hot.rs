@@ -1,12 +1,13 @@
-//! A memory cache of payloads that are read often.
+//! An in-memory cache of frequently read payloads.
 //!
-//! Finding a file's row, opening it, finding its pages and closing it take a quarter of the time of a 64 KiB download.
+//! Looking up, opening, reading and closing a file take a quarter of the time of a 64 KiB download. The cache saves
+//! that.
 //!
-//! 1. A payload is named by the hash of its bytes, so the cache is never out of date. Bytes are checked when they
-//!    enter it, because no scrub or repair reaches them there.
-//! 2. The cache is for reading payloads. It does not tell what the disk has.
-//! 3. Payloads that are read once take no room from those that are read often: bytes are cached from the second read on.
-//!    No reader waits for a disk to fill the cache.
+//! 1. Payloads are content-addressed, so entries never need invalidation. Bytes are verified when they enter the cache,
+//!    because the scrub does not check memory.
+//! 2. The cache only serves reads. It is never used to decide whether a payload is on disk.
+//! 3. A payload is admitted on its second read, so a scan does not evict popular payloads. It is admitted only if its
+//!    bytes are in the page cache, so no reader waits for the disk to fill this cache.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Where the bytes of a large payload are read.
+//! The source from which a large payload is read: a local file, or an object in the remote tier.
 
 use std::fs::File;
 use std::io;

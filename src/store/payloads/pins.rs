@@ -1,12 +1,15 @@
-//! Pins keep payloads from being collected although no record claims them yet.
+//! Pins protect a payload from garbage collection while no record refers to it yet, for example during an upload.
 //!
-//! 1. A pinned payload is not condemned.
-//! 2. While a payload is condemned (its row is being removed, its file unlinked), no file gets that name. Otherwise the
-//!    unlink would remove the new file. An upload or transfer waits for that in [`Pins::wait_until_spared`].
-//! 3. If a payload was spared only because of a pin, the writer looks at it again after its last pin is dropped.
-//! 4. The bytes of a small upload wait here for their record, so that both are one change. The last pin drops them.
+//! A payload is *condemned* while the garbage collector removes its row and unlinks its file.
 //!
-//! Bounded by the uploads and transfers under way, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
+//! 1. A pinned payload is never condemned.
+//! 2. No new file may take the name of a condemned payload, because the pending unlink would delete it. An upload or
+//!    transfer of the same bytes waits in [`Pins::wait_until_spared`].
+//! 3. If only a pin kept a payload alive, the writer reconsiders the payload when its last pin is dropped.
+//! 4. The bytes of a small upload are held here until their record is written, so that both are in one commit. They are
+//!    discarded with the last pin.
+//!
+//! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,14 +1,16 @@
-//! The BLAKE3 tree of a payload: builds it from bytes on their way to a file, and checks bytes against it.
+//! The BLAKE3 Merkle tree of a payload. This module builds the tree during an upload, and verifies byte ranges against
+//! it.
 //!
-//! The outboard has the format of bao-tree (groups of 16 KiB, post order, no length): the pair of child hashes of each
-//! parent, with each parent after its children. bao-tree can build it only from a finished file, which would read every
-//! upload twice. The merging is that of the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, section 5.1.2): a
-//! subtree is merged when it is complete and known not to be the root, so the stack holds one hash per set bit of the
-//! number of groups.
+//! The tree is stored in a separate file, the *outboard*, in the format of the bao-tree crate: leaves are groups of 16
+//! KiB, and each inner node is stored as the hashes of its two children, in post-order, without a length prefix.
 //!
-//! [`Tree::verified`] finds the right groups of an unfinished payload. It needs only the pairs above those groups: the
-//! outboard says where to look, and the hash says what is right. So there is no separate list of the bytes that are
-//! here, which could be ahead of them or behind.
+//! bao-tree can build an outboard only from a complete file, which would mean reading every upload twice. So the tree
+//! is built incrementally, as in the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, section 5.1.2): a subtree
+//! is merged once it is complete and known not to be the root. The stack holds one hash for each set bit in the number
+//! of groups.
+//!
+//! [`Tree::verified`] finds the valid groups of a partly transferred payload by checking them against the tree. So
+//! there is no separate list of received ranges that a crash could leave out of date.
 
 use std::fs::File;
 use std::io::{self, Write};

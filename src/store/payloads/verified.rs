@@ -1,12 +1,10 @@
-//! Which payloads have been verified since the start.
+//! Remembers which payloads have been verified against their hash since startup, so that they are hashed only once.
 //!
-//! Payloads that were written or arrived in this run of the node were checked on their way in. Everything else is
-//! checked when it is first read: a small payload whole, a large one group by group. So a read of a range costs only
-//! the check of the groups that it touches.
+//! New payloads are verified as they are uploaded or received. Older ones are verified when they are first read: small
+//! ones whole, large ones in groups of 16 KiB. So a range request pays only for the groups that it touches.
 //!
-//! 1. A payload or a group counts as verified only if its bytes matched their hash since the start, on their way in or
-//!    when read from the disk.
-//! 2. Forgetting an entry costs another check and nothing else, so the memory is bounded.
+//! 1. A payload or group counts as verified only if its bytes have matched their hash since startup.
+//! 2. Memory is bounded. Evicting an entry only causes another verification.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! What a scrub asks of the store: the next payload, whether it is right, and how far the scrub is.
+//! The store's operations for the scrub: find the next payload, verify it, and save the progress.
 //!
-//! 1. Every byte is read and checked, whether it was verified before or not.
-//! 2. The progress of a scrub survives a restart of the node.
+//! 1. Every byte is read and hashed, even if it was verified before.
+//! 2. The saved progress survives a restart of the node.
 
 use std::ops::Bound;
 use std::sync::Arc;

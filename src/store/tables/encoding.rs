@@ -1,22 +1,21 @@
-//! The encoding of records in their table.
+//! The binary encoding of records on disk. Numbers in parentheses are sizes in bytes.
 //!
 //! ```text
 //! row      state hash (8), then the live versions, the winner first
 //! version  stamp (8), origin (16), flags (1), clock, the payload unless it is a tombstone;
-//!          if there are additional fields, their number, then the name and text of each
-//! clock    number of entries, then node (16) and stamp (8) of each;
-//!          the origin's own entry is left out if it equals the stamp, as in every version that a node writes
-//! payload  BLAKE3 (32), SHA-256 (32), size, media type, file name if there is one, object if there is one
-//! object   bucket, key, then headers and facts, both like additional fields
+//!          if there are additional fields, their count, then the name and value of each
+//! clock    count of entries, then node (16) and stamp (8) of each;
+//!          the origin's own entry is omitted if it equals the stamp, as in every version that a node writes
+//! payload  BLAKE3 (32), SHA-256 (32), size, media type, optional file name, optional object
+//! object   bucket, key, then headers and system metadata, both encoded like additional fields
 //! ```
 //!
-//! Integers of fixed size are big-endian. Numbers, and lengths before texts, are LEB128: seven bits a byte, lowest
-//! first.
+//! Fixed-size integers are big-endian. Counts, sizes and string lengths are LEB128 varints.
 //!
-//! 1. Every record reads back as it was written, whatever it contains.
-//! 2. A row that this module did not write is an error, never a panic. Reading it takes no more memory than its size.
+//! 1. Every record decodes to exactly what was encoded.
+//! 2. Decoding a corrupt row returns an error and never panics. It allocates no more memory than the size of the row.
 //!
-//! A tombstone that covers only writes of its own origin takes 34 bytes. Its JSON takes 161.
+//! A tombstone that supersedes only writes of its own origin takes 34 bytes, compared with 161 as JSON.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,10 @@
-//! The indexes behind the lists of blobs, and how a change of a record changes them.
+//! The secondary indexes for listing and searching blobs, and how they are updated when a record changes.
 //!
-//! 1. Every live blob is in all three indexes of live blobs, every deleted blob in that of tombstones, under its
-//!    winner. A live object is in the index of objects instead, so a bucket does not flood the lists of blobs.
-//! 2. Every blob with several live versions is in the index of conflicts, under its winner, whether the winner is a
-//!    tombstone or not.
-//! 3. The index of names has each name [folded](folded), and after all names, behind [`WORDS`], what begins with each
-//!    further word of a name.
+//! 1. A live blob is indexed by time, by name and by GUID, using its winning version. A deleted blob is in the index of
+//!    tombstones. An object in a bucket is in the index of objects instead, so buckets do not flood the lists of blobs.
+//! 2. A blob with concurrent versions is also in the index of conflicts, even if its winner is a tombstone.
+//! 3. The index of names has each name with case and accents [folded]. For word search, it also has the rest of the
+//!    name from each later word on, prefixed with [`WORDS`].
 
 use std::ops::RangeInclusive;
 

@@ -1,15 +1,14 @@
-//! Finds and removes damaged rows of records.
+//! Detects and removes corrupt rows in the table of records.
 //!
-//! A row begins with the hash of the record's state, and its key with the hash of the GUID. Both hashes are keyed, so
-//! neither fits a row with a flipped bit. When the folder is opened, all rows are checked before anything is served,
-//! and counted in the same pass. The disk keeps nothing of their summary, so it matches the records after any crash.
-//! The state hash does not cover the SHA-256.
+//! A row starts with a hash of the record's state, and its key starts with a hash of the GUID. These hashes serve as
+//! checksums, except for the payload's SHA-256, which they do not cover. At startup all rows are checked before
+//! anything is served. The same pass computes the summary for anti-entropy. The summary is never stored, so a crash
+//! cannot leave it out of date.
 //!
-//! 1. A damaged row is removed with its claims before the records are counted. So the node lacks the record, and gets
-//!    it again from the first peer that it compares itself with. The payloads stay, and the record claims them when it
-//!    is back.
-//! 2. The indexes match the rows that are left.
-//! 3. Every record is in exactly one thread's share, so the joined summary equals that of a single pass.
+//! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. Its
+//!    payloads stay on disk for the restored record.
+//! 2. The indexes are then rebuilt from the remaining rows.
+//! 3. Each record is checked by exactly one thread, so the combined summary equals that of a single pass.
 
 use std::collections::BTreeSet;
 use std::num::NonZero;

@@ -1,4 +1,4 @@
-//! Reads an object of the vault like a file. The caller checks the bytes.
+//! Reads an object in the remote tier like a file, using range requests with read-ahead. The caller verifies the bytes.
 
 use std::io;
 use std::ops::Range;

@@ -1,6 +1,7 @@
-//! The porter carries files to the vault and back, deletes objects, and watches the marker.
+//! The offloader is the background task of the remote tier. It uploads files, recalls them to the local disk, deletes
+//! objects, and checks the ownership marker.
 //!
-//! Its queues are tables, so it continues after a crash. Each step may be repeated without harm.
+//! Its upload and delete queues are database tables, so it resumes after a crash. Every step is idempotent.
 
 use std::io;
 use std::ops::{Bound, Range};

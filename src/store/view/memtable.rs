@@ -1,10 +1,10 @@
-//! Rows in memory: those that the journal has and the tables lack.
+//! The memtable: an in-memory copy of the rows that are in the journal but not yet checkpointed into the tables.
 //!
-//! As in the memtable of LevelDB, a row has the number of its commit, and the newest row of a key comes first. So a
-//! reader keeps seeing what there was when it began, while later commits arrive, and neither waits for the other.
+//! As in LevelDB, it is a skip list in which each row carries its commit number, and the newest row of a key sorts
+//! first. So a reader keeps a consistent snapshot while later commits are added, and neither side takes a lock.
 //!
-//! 1. A reader sees the newest row of each key from the commits before its own number.
-//! 2. A deleted row is kept as deleted, because the tables may still have it.
+//! 1. A reader sees the newest row of each key among the commits before its snapshot.
+//! 2. A deletion is stored as a tombstone, because the tables may still have the row.
 
 use std::array;
 use std::cmp::Reverse;

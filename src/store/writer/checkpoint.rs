@@ -1,8 +1,9 @@
-//! Moves the rows of the journal into the tables, in one commit.
+//! Checkpoints: a background thread writes a frozen memtable to the tables in one transaction, which frees journal
+//! space.
 //!
-//! 1. At the end the tables durably have everything that was journaled before. Readers find it all the while.
-//! 2. The writer begins one such commit at a time, and does not write to the tables meanwhile.
-//! 3. The background thread ends with its commit, and the writer does not end before it.
+//! 1. After a checkpoint, everything that was journaled before it is durable in the tables. Reads continue throughout.
+//! 2. Only one checkpoint runs at a time, and the writer does not write to the tables meanwhile.
+//! 3. The writer does not exit before the checkpoint thread has finished.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

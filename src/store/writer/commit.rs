@@ -1,15 +1,17 @@
-//! What one commit changes: records with their indexes, and which records claim which payload.
-//! [`super::committer`] makes it durable.
+//! Computes the rows that one commit changes: records, their indexes, and the garbage collection (GC) of payloads.
+//! [`super::committer`] makes these rows durable.
 //!
-//! 1. The indexes match the records ([`crate::tables::indexes`]).
-//! 2. A record claims a payload if a live version names it. It also claims the payload of a covered version until the
-//!    bytes of the version that covers it are here. A tombstone has no bytes, so it ends the claim at once.
-//! 3. A payload is here or missing, never both. It is missing exactly if a live version names it and it is not here.
-//! 4. A payload that no record claims is removed in the commit in which it lost its last claim or its last pin. A
-//!    conditional write of this node claims its payload until it is decided.
-//! 5. A damaged copy does not count as here. If a live version names the payload, that claim stays and the payload is
-//!    missing. Claims that only retained it are removed.
-//! 6. The counters match the tables after every commit.
+//! Payloads are deduplicated by hash and reference-counted: a *claim* is a reference from a record to a payload.
+//!
+//! 1. The indexes always match the records ([`crate::tables::indexes`]).
+//! 2. A record claims the payloads of its live versions. It also retains the payload of a superseded version until the
+//!    payload of the newer version has arrived. A tombstone has no payload, so it releases the old one immediately.
+//! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
+//! 4. A payload is garbage-collected in the commit in which it has no claim and no pin left. A conditional write of
+//!    this node claims its payload until the write is decided.
+//! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing. Claims that only
+//!    retained it are dropped.
+//! 6. The usage counters match the tables after every commit.
 
 mod eviction;
 mod keeping;

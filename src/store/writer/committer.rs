@@ -1,14 +1,15 @@
-//! Makes batches durable: first in the journal, later in the tables.
+//! Makes a batch durable: first in the journal (the write-ahead log), and later in the tables.
 //!
-//! A batch becomes rows. They are appended to the journal with one synchronous write, and are then read from memory.
-//! When one half of the journal is full, the tables take its rows while the other half is written
-//! ([`super::checkpoint`]).
+//! The rows of a batch are appended to the journal with one fsync, and readers find them in the memtable. When one half
+//! of the journal is full, a [checkpoint](super::checkpoint) moves its rows to the tables while appends go to the other
+//! half.
 //!
-//! 1. A request is answered only after its batch is on disk and readers see it.
-//! 2. After a fault nothing more is written, until a caller reopens the store ([`crate::Store::reopen`]).
-//! 3. Files are unlinked only after the removal of their rows is on disk.
-//! 4. The tables take rows in the order of the journal.
-//! 5. A batch that is longer than half of the journal goes into the tables at once, with everything before it.
+//! 1. A request is acknowledged only after its batch is durable and visible to readers.
+//! 2. After a disk error nothing is written until the store is reopened ([`crate::Store::reopen`]). A failed fsync is
+//!    never retried.
+//! 3. A payload file is unlinked only after the removal of its row is durable.
+//! 4. Checkpoints apply rows in the order of the journal.
+//! 5. A batch that is larger than half of the journal is written directly to the tables, along with all earlier rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

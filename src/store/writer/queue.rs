@@ -1,4 +1,4 @@
-//! The queue of the store's writer, and its requests.
+//! The writer's request queue. It is bounded, so callers wait when the disk cannot keep up (backpressure).
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,8 @@
-//! Which cached payloads go when room is short.
+//! Cache eviction: chooses the cached payloads to delete when space is short.
 //!
-//! Cache goes by the clock algorithm: a hand moves round the hashes, and spares a payload once if a client has read it.
-//! The read that fetched a payload does not count, so a client that reads everything once displaces little.
+//! It uses the CLOCK (second chance) algorithm, an approximation of LRU. A hand moves through the payloads in hash
+//! order, and skips a payload once if a client has read it since the last visit. The read that first fetched a payload
+//! does not count, so a client that scans everything evicts few popular payloads.
 
 use std::ops::Bound;
 

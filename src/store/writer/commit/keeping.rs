@@ -1,4 +1,5 @@
-//! How a commit changes which copies are kept, by the rules of [`gossip_cdn_protocol::placement::keeping`].
+//! Applies placement decisions to local copies: turns a kept replica into an evictable cached copy, or the reverse. The
+//! rules are in [`gossip_cdn_protocol::placement::keeping`].
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::placement::keeping::KeepingChange;

@@ -1,7 +1,8 @@
-//! How a commit changes what is in the [vault](crate::vault). Without a vault, nothing here touches a table.
+//! Updates the tables of the [remote tier](crate::vault) in a commit. Without a remote tier, this module does nothing.
 //!
-//! 1. Every kept payload file is unsent or vaulted, once the porter has adopted those from before the vault.
-//! 2. The commit that ends a kept copy queues its object for deletion.
+//! 1. Every kept payload file is either queued for upload or already offloaded. Files from before the remote tier was
+//!    attached are queued gradually by the offloader.
+//! 2. The commit that removes a kept copy also queues its remote object for deletion.
 
 use gossip_cdn_protocol::ContentHash;
 use redb::Error;
