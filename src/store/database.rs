@@ -86,7 +86,7 @@ impl Database {
         });
         match overlaid {
             Ok(database) => *place = Some(database),
-            Err(error) => tracing::warn!(%error, "the database cannot be read either"),
+            Err(error) => tracing::warn!(%error, "cannot open the database in read-only mode either"),
         }
     }
 }

@@ -41,13 +41,13 @@ const FORMAT: u32 = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process has it open.
-    #[error("the data folder {} is in use by another node: stop that one, or name another folder with --data", .dir.display())]
+    #[error("the data folder {} is in use by another node; stop that node, or choose another folder with --data", .dir.display())]
     Locked {
         /// The folder.
         dir: PathBuf,
     },
     /// A newer release wrote it.
-    #[error("the data folder {} has format {found}, this release reads up to {ours}: use a newer release, or name another folder with --data", .dir.display())]
+    #[error("the data folder {} has format {found}, but this release reads only format {ours}; use a newer release, or choose another folder with --data", .dir.display())]
     NewerFormat {
         /// The folder.
         dir: PathBuf,
@@ -58,8 +58,8 @@ pub enum OpenError {
     },
     /// Its format is from before the first release.
     #[error(
-        "the data folder {} has format {found} from before the first release, which this release cannot read: name another folder \
-         with --data, and the node fetches everything from other nodes",
+        "the data folder {} has the pre-release format {found}, which is no longer supported; choose an empty folder \
+         with --data, and the node will fetch the data from the other nodes",
         .dir.display()
     )]
     OlderFormat {
@@ -70,7 +70,7 @@ pub enum OpenError {
     },
     /// It belongs to a node of another cluster.
     #[error(
-        "the data folder belongs to the cluster {found:?}, not to {wanted:?}: name that cluster with --cluster, or another folder with --data"
+        "the data folder belongs to the cluster {found:?}, not to {wanted:?}; pass --cluster {found:?}, or choose another folder with --data"
     )]
     OtherCluster {
         /// The cluster it belongs to.
@@ -79,23 +79,23 @@ pub enum OpenError {
         wanted: String,
     },
     /// It belongs to a node of another closed network or owner than the invitation.
-    #[error("the data folder belongs to a node of another closed network or owner than the invitation: name another folder with --data")]
+    #[error("the invitation is for a different closed network or owner than this data folder; choose another folder with --data")]
     OtherNetwork,
     /// It has blobs, and the invitation is for a node of a guest.
-    #[error("a node of a guest must begin without blobs, because those of this folder are not signed: name a new folder with --data")]
+    #[error("a guest's node must start empty, but this data folder contains unsigned blobs; choose an empty folder with --data")]
     NotEmpty,
     /// It belongs to a closed network whose members did not sign their claims.
     #[error(
-        "the data folder belongs to a closed network of an earlier version: start one node with --closed, and the others with its new invitation (--join); blobs and messages stay"
+        "the data folder belongs to a closed network from an earlier version; start one node with --closed, and let the others --join with its new invitation (blobs and messages are kept)"
     )]
     OlderNetwork,
     /// The node cannot replace its key.
     #[error(
-        "--new-key is for members of a closed network, at most {MAX_SUCCESSORS} times each; --restored makes this node a new one with the same blobs"
+        "--new-key works only for members of a closed network, and at most {MAX_SUCCESSORS} times per node; use --restored to give this node a new identity and keep its blobs"
     )]
     NoSuccessor,
     /// A file or folder cannot be made, read or written.
-    #[error("{}: {source}: check its owner, its permissions and its disk space, or name another folder with --data", .path.display())]
+    #[error("cannot access {}: {source}; check its owner, its permissions and the free disk space, or choose another folder with --data", .path.display())]
     Io {
         /// The file or folder.
         path: PathBuf,
@@ -104,8 +104,8 @@ pub enum OpenError {
     },
     /// The database does not open.
     #[error(
-        "the database in {} does not open: {reason}: restore the folder from a backup and start with --restored, or name an empty \
-         folder with --data, and the node fetches everything from other nodes",
+        "cannot open the database in {}: {reason}; restore the folder from a backup and start with --restored, or choose an empty \
+         folder with --data, and the node will fetch the data from the other nodes",
         .dir.display()
     )]
     Database {
@@ -332,7 +332,7 @@ impl Folder {
                 let name = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
                 let Ok(hash) = name.parse::<ContentHash>() else { continue };
                 if !known(hash)? {
-                    tracing::debug!(path = %path.display(), "removing a payload file that no row names");
+                    tracing::debug!(path = %path.display(), "removing a payload file that is not in the database");
                     remove(&path)?;
                 }
             }
@@ -458,7 +458,7 @@ impl Partial {
     /// Removes the payload's file and its tree.
     pub(super) fn remove(&self) {
         if let Err(error) = remove(&self.path).and_then(|()| remove(&outboard_of(&self.path))) {
-            tracing::warn!(%error, "cannot remove a partial payload that is no longer needed; the next start removes it");
+            tracing::warn!(%error, "cannot remove a partial payload that is no longer needed; it will be removed at the next start");
         }
     }
 }
@@ -503,7 +503,7 @@ impl TempFile {
     /// Removes the name of the file. Open readers can read on.
     pub(super) fn unlink(&self) {
         if let Err(error) = remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove a temporary file; the next start removes it");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a temporary file; it will be removed at the next start");
         }
     }
 }

@@ -212,7 +212,7 @@ impl History {
     /// A delivered message and its place.
     fn delivered(&self, id: MessageId) -> Result<Option<(Place, Message)>, Error> {
         let Some(index) = self.view.get(tables::INDEXES, &rows::name(self.id, id))?.map(|row| row.value()) else { return Ok(None) };
-        let row = self.view.get(tables::PLACES, &self.at(index))?.ok_or_else(|| damaged("a place is missing"))?;
+        let row = self.view.get(tables::PLACES, &self.at(index))?.ok_or_else(|| damaged("the row of a delivered message is missing"))?;
         let (place, standing) = rows::place_of(index, row.value())?;
         Ok(Some((place, self.message_of(&place, standing, &mut None)?)))
     }

@@ -62,13 +62,13 @@ pub enum ReceiveFault {
     #[error("the bytes do not match the hash")]
     WrongBytes,
     /// The stream ended or broke.
-    #[error("the stream ended early")]
+    #[error("the stream ended unexpectedly")]
     Ended,
     /// The part had stalled, and another transfer fetches the rest of it.
-    #[error("another transfer took the part over")]
+    #[error("another transfer took over this part")]
     TakenOver,
     /// The bytes cannot be written here.
-    #[error("the payload cannot be written: {0}")]
+    #[error("cannot write the payload: {0}")]
     Local(io::Error),
 }
 

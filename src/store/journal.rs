@@ -130,7 +130,7 @@ impl Journal {
         let later = self.sequence + 1..=u64::MAX;
         let damaged = (0..bytes.len()).step_by(BLOCK).any(|offset| self.body_at(bytes, offset, later.clone()).is_some());
         if damaged {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "a record of the journal is damaged, or the database is older than the journal"))
+            Err(io::Error::new(io::ErrorKind::InvalidData, "the journal has a corrupt record, or the database is older than the journal"))
         } else {
             Ok(())
         }

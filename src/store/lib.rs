@@ -564,7 +564,7 @@ fn reading<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<T, StoreFault> 
 
 /// The same, with an error of redb.
 fn unless_damaged<T>(act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    let damaged = |_| Err(Error::Corrupted("a page of the database is damaged".to_owned()));
+    let damaged = |_| Err(Error::Corrupted("a database page is corrupt".to_owned()));
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(damaged)
 }
 

@@ -72,7 +72,7 @@ pub enum ListFault {
     #[error("the cursor does not belong to this list")]
     BadCursor,
     /// No index serves this query.
-    #[error("a prefix of names needs the order by name; deleted blobs and conflicts are listed newest first")]
+    #[error("a search by name must be sorted by name, and deleted blobs and conflicts can only be sorted by newest first")]
     NoIndex,
     /// The store cannot be read.
     #[error("{0}")]

@@ -152,7 +152,10 @@ fn open_database(folder: &Folder, database: &Database) -> Result<redb::Database,
         named
     } else if at(&named, folder.has_payloads())? {
         // With an empty database the sweep would remove them all.
-        return Err(OpenError::Database { dir: folder.dir().to_owned(), reason: "there are payload files, but no store.redb".to_owned() });
+        return Err(OpenError::Database {
+            dir: folder.dir().to_owned(),
+            reason: "the folder has payload files, but store.redb is missing".to_owned(),
+        });
     } else {
         folder.temporary_database()
     };
@@ -220,7 +223,7 @@ impl FolderContent {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
-        tracing::error!(found = damaged.len(), "rows of records were damaged; the node fetches the records again from other nodes");
+        tracing::error!(found = damaged.len(), "removed corrupt records; they will be fetched again from other nodes");
         self.journal.restart();
         (self.bytes, self.recent) = (0, Memtables::of(Memtable::default(), self.journal.sequence()));
         Ok(())
@@ -244,7 +247,7 @@ pub(super) fn change(
 
 fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
     let row = db.begin_read()?.open_table(tables::META.definition)?.get(tables::JOURNAL_KEY)?.map(|row| row.value().try_into());
-    row.transpose().map_err(|_| Error::Corrupted("the key of the journal does not have 32 bytes".to_owned()))
+    row.transpose().map_err(|_| Error::Corrupted("the journal's checksum key is not 32 bytes long".to_owned()))
 }
 
 /// The identity of this node in its next life.

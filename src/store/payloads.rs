@@ -64,10 +64,10 @@ impl PayloadReader {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadFault {
     /// The bytes are not those of the payload. It is missing now, and has to come from another node.
-    #[error("the copy here is damaged")]
+    #[error("the local copy is corrupt")]
     Damaged,
     /// The operating system refuses the read.
-    #[error("the payload cannot be read: {0}")]
+    #[error("cannot read the payload: {0}")]
     Local(#[from] io::Error),
 }
 
@@ -129,7 +129,7 @@ impl FirstReading {
     pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadFault> {
         let end = offset.saturating_add(length as u64);
         if end > self.size || length == 0 {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a range of the payload").into());
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is empty or outside the payload").into());
         }
         let mut groups = offset / GROUP as u64..end.div_ceil(GROUP as u64);
         let is_known = !self.is_from_vault() && self.groups.have(groups.clone());
@@ -182,13 +182,13 @@ pub enum PutFault {
     #[error("the bytes do not match the hash")]
     WrongBytes,
     /// Larger than [`super::INLINE_MAX`]: it has to come as an [`super::Incoming`].
-    #[error("too large to be taken in one piece")]
+    #[error("the payload is too large to be stored inline")]
     TooLarge,
     /// Not all bytes are here yet.
-    #[error("bytes are still missing")]
+    #[error("the payload is incomplete")]
     Incomplete,
     /// A file cannot be written.
-    #[error("the payload cannot be written: {0}")]
+    #[error("cannot write the payload: {0}")]
     Local(#[from] io::Error),
     /// The database cannot be written.
     #[error("{0}")]
@@ -262,7 +262,7 @@ impl Store {
         let Some(payload) = self.payload(hash).map_err(io::Error::other)? else { return Ok(false) };
         let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
         if range.start > range.end || range.end > payload.size() || ![range.start, range.end].iter().all(bounds) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a range of groups of the payload"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is outside the payload or not aligned to 16 KiB groups"));
         }
         if range.is_empty() {
             return Ok(true);

@@ -98,7 +98,7 @@ impl Scrubber {
     pub async fn run(mut self) {
         loop {
             let Err(fault) = self.work().await;
-            tracing::debug!(%fault, "the scrub waits for its store");
+            tracing::debug!(%fault, "the scrub is paused until the store recovers");
             sleep(AGAIN).await;
         }
     }
@@ -138,7 +138,7 @@ impl Scrubber {
 
     async fn pass(&mut self) -> Result<(), StoreFault> {
         self.keep().await?;
-        tracing::info!("a scrub is under way");
+        tracing::info!("scrub started");
         while let Some(hash) = self.store.next_payload(self.scrub.state().behind)? {
             let store = self.store.clone();
             let begun = spawn_blocking(move || store.inspect(hash)).await.map_err(broken)?;
@@ -148,7 +148,7 @@ impl Scrubber {
                 Ok(Inspection::Gone) => {}
                 Ok(Inspection::Begun(steps)) => self.look(steps).await?,
                 // Perhaps the next scrub can open the file.
-                Err(fault) => tracing::warn!(%hash, %fault, "a payload was not checked"),
+                Err(fault) => tracing::warn!(%hash, %fault, "the scrub cannot open a payload and skips it"),
             }
             {
                 let mut state = self.scrub.state.lock();
@@ -182,7 +182,7 @@ impl Scrubber {
                     return Ok(());
                 }
                 Err(ReadFault::Local(error)) => {
-                    tracing::warn!(%error, "a payload was not checked to its end");
+                    tracing::warn!(%error, "the scrub cannot read a payload to its end and skips it");
                     return Ok(());
                 }
             }
@@ -209,9 +209,9 @@ impl Scrubber {
         state.records_bad = rows as u64;
         let ScrubState { payloads, bytes, bad, records_bad, .. } = *state;
         if bad + records_bad > 0 {
-            tracing::error!(payloads, bytes, bad, records_bad, "a scrub found damage: check the disk of the data folder");
+            tracing::error!(payloads, bytes, bad, records_bad, "the scrub found corrupt data; check the disk that holds the data folder");
         } else {
-            tracing::info!(payloads, bytes, "a scrub found no damage");
+            tracing::info!(payloads, bytes, "the scrub found no corrupt data");
         }
     }
 

@@ -267,20 +267,22 @@ pub(super) fn doomed_name(bytes: &[u8; 40]) -> ObjectName {
 
 /// Decodes a value that is stored as JSON.
 pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(bytes).map_err(|error| Error::Corrupted(format!("the JSON of a row cannot be read: {error}")))
+    serde_json::from_slice(bytes).map_err(|error| Error::Corrupted(format!("a row contains invalid JSON: {error}")))
 }
 
 /// Encodes a value as JSON, after `head`.
 pub(super) fn to_json(head: &[u8], value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
     let mut bytes = head.to_vec();
-    serde_json::to_writer(&mut bytes, value).map_err(|error| Error::Corrupted(format!("a value cannot be written as JSON: {error}")))?;
+    serde_json::to_writer(&mut bytes, value).map_err(|error| Error::Corrupted(format!("cannot encode a value as JSON: {error}")))?;
     Ok(bytes)
 }
 
 /// The sequence of the first journal record that the tables lack.
 pub(super) fn journaled(transaction: &ReadTransaction) -> Result<u64, Error> {
     let row = transaction.open_table(META.definition)?.get(JOURNALED)?.map(|row| row.value().try_into().map(u64::from_be_bytes));
-    row.transpose().map(Option::unwrap_or_default).map_err(|_| Error::Corrupted("a sequence number does not have 8 bytes".to_owned()))
+    row.transpose()
+        .map(Option::unwrap_or_default)
+        .map_err(|_| Error::Corrupted("the journal's sequence number is not 8 bytes long".to_owned()))
 }
 
 /// Notes that the tables have all journal records before `sequence`.

@@ -63,12 +63,12 @@ pub enum VaultFault {
     Failed(String),
     /// The marker names another node.
     #[error(
-        "the prefix belongs to node {0}: give each node its own; if this folder replaces that node for good, write {1} into the \
-         object `{MARKER}` there"
+        "the prefix belongs to node {0}; give each node its own prefix, or, if this node permanently replaces that one, write {1} into the \
+         object `{MARKER}` under the prefix"
     )]
     Foreign(String, NodeId),
     /// The folder has used a vault, and this one has no marker.
-    #[error("the prefix has no object `{MARKER}`, so the payloads of this data folder are not there: name the prefix that it used before")]
+    #[error("the prefix has no object `{MARKER}`, so it does not hold this node's payloads; pass the prefix that the node used before")]
     Unmarked,
 }
 
@@ -176,7 +176,7 @@ impl VaultLink {
 impl Store {
     /// Gives the store its vault, before anything reads payloads. The folder needs this vault from then on.
     pub async fn attach(&self, objects: Arc<dyn Vault>) -> Result<Porter, VaultFault> {
-        let marked = Mutex::new(Err(VaultFault::Failed("the marker was not read yet".into())));
+        let marked = Mutex::new(Err(VaultFault::Failed("the ownership marker has not been read yet".into())));
         let link = Arc::new(VaultLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
         let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().vault.is_none());
         spawn_blocking(move || claiming.claim(me, is_new)).await.map_err(io::Error::other)??;

@@ -47,7 +47,7 @@ impl Health {
         self.ailment.send_if_modified(|known| {
             let is_first = known.is_none();
             if is_first {
-                tracing::error!("the store failed: {}; reads still work, but nothing is written until it is open again", ailment.why);
+                tracing::error!("the store is degraded: {}; reads still work, but writes fail until it is reopened", ailment.why);
                 self.faults.fetch_add(1, Ordering::Relaxed);
                 *known = Some(ailment);
             }
@@ -58,7 +58,7 @@ impl Health {
     /// Marks the store as well: it can write again.
     pub(crate) fn recover(&self) {
         if self.ailment.send_replace(None).is_some() {
-            tracing::info!("the store is open again");
+            tracing::info!("the store has recovered and accepts writes again");
         }
     }
 

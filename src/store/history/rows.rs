@@ -77,7 +77,7 @@ pub(crate) struct HistoryState {
 
 /// The error for bytes that are not a history, or that contradict it.
 pub(crate) fn damaged(how: &str) -> Error {
-    Error::Corrupted(format!("the message history is damaged: {how}"))
+    Error::Corrupted(format!("the message history is corrupt: {how}"))
 }
 
 /// The key of a slot or an index.
@@ -271,7 +271,7 @@ fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
     let body = match rest.array()? {
         [TEXT] => Body::Text(rest.text()?),
         [BYTES] => {
-            let length = usize::try_from(rest.number()?).map_err(|_| damaged("a body ends early"))?;
+            let length = usize::try_from(rest.number()?).map_err(|_| damaged("a message body is truncated"))?;
             Body::Base64(rest.take(length)?.to_vec())
         }
         [_] => return Err(damaged("a message has a body of an unknown kind")),

@@ -139,7 +139,7 @@ impl Arrivals {
 
     /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an earlier run left.
     pub(crate) fn join(&self, shared: &Shared, hash: ContentHash, size: u64) -> Result<Arc<Arrival>, StoreFault> {
-        let no_room = |error: std::io::Error| StoreFault(format!("no room for payload {hash}: {error}"));
+        let no_room = |error: std::io::Error| StoreFault(format!("not enough space for payload {hash}: {error}"));
         if let Some(arrival) = self.join_known(hash, size)? {
             return Ok(arrival);
         }
@@ -191,7 +191,7 @@ impl Arrivals {
             return Ok(Some(arrival));
         }
         if state.transfers > 0 {
-            return Err(StoreFault(format!("payload {hash} is already arriving with another size")));
+            return Err(StoreFault(format!("payload {hash} is already being transferred with a different size")));
         }
         arrival.discard(&state);
         drop(state);
@@ -211,7 +211,7 @@ impl Arrivals {
             let here = Tree { hash, size, outboard: &outboard.file }.verified(&data.file)?;
             Ok::<_, std::io::Error>(Arrival::new(hash, size, (data, outboard), here))
         };
-        read().inspect_err(|error| tracing::warn!(%hash, %error, "the partial payload cannot be read; the node fetches it again")).ok()
+        read().inspect_err(|error| tracing::warn!(%hash, %error, "cannot read a partly transferred payload; it will be fetched again")).ok()
     }
 
     /// Ends a transfer. If it was the last one, the arrival is kept only if that saves a later transfer something.

@@ -120,13 +120,13 @@ pub(crate) struct Rest<'row>(pub(crate) &'row [u8]);
 
 impl<'row> Rest<'row> {
     pub(crate) fn take(&mut self, count: usize) -> Result<&'row [u8], Error> {
-        let (head, rest) = self.0.split_at_checked(count).ok_or_else(|| damaged("ends early"))?;
+        let (head, rest) = self.0.split_at_checked(count).ok_or_else(|| damaged("is truncated"))?;
         self.0 = rest;
         Ok(head)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
-        let (head, rest) = self.0.split_first_chunk().ok_or_else(|| damaged("ends early"))?;
+        let (head, rest) = self.0.split_first_chunk().ok_or_else(|| damaged("is truncated"))?;
         self.0 = rest;
         Ok(*head)
     }
@@ -138,16 +138,16 @@ impl<'row> Rest<'row> {
             let bits = u64::from(byte & 0x7f);
             number |= bits << shift;
             if byte & 0x80 == 0 {
-                return if bits << shift >> shift == bits { Ok(number) } else { Err(damaged("has a number beyond 64 bits")) };
+                return if bits << shift >> shift == bits { Ok(number) } else { Err(damaged("has a number that overflows 64 bits")) };
             }
         }
-        Err(damaged("has a number beyond 64 bits"))
+        Err(damaged("has a number that overflows 64 bits"))
     }
 
     pub(crate) fn text(&mut self) -> Result<String, Error> {
-        let length = usize::try_from(self.number()?).map_err(|_| damaged("ends early"))?;
+        let length = usize::try_from(self.number()?).map_err(|_| damaged("is truncated"))?;
         let bytes = self.take(length)?;
-        std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| damaged("has a text that is not UTF-8"))
+        std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| damaged("has a string that is not valid UTF-8"))
     }
 
     pub(crate) fn node(&mut self) -> Result<NodeId, Error> {
@@ -194,7 +194,7 @@ impl<'row> Rest<'row> {
 }
 
 fn damaged(how: &str) -> Error {
-    Error::Corrupted(format!("the row of a record {how}"))
+    Error::Corrupted(format!("a stored record {how}"))
 }
 
 #[cfg(test)]

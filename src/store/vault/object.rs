@@ -34,7 +34,8 @@ impl Shared {
             return Ok(None);
         }
         let Some(serial) = reading(|| Ok(self.view()?.get(tables::VAULTED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
-        let link = Arc::clone(self.vault.get().ok_or_else(|| StoreFault("its object store is not attached".to_owned()))?);
+        let link =
+            Arc::clone(self.vault.get().ok_or_else(|| StoreFault("the payload is in an object store that is not configured".to_owned()))?);
         let (me, name) = (self.identity.lock().id, ObjectName { hash, serial });
         Ok(Some(Arc::new(VaultObject { link, me, name, size, window: Mutex::default() })))
     }
@@ -54,7 +55,7 @@ impl VaultObject {
         let (vault, name) = (self.link.usable(self.me).map_err(io::Error::other)?, self.name.to_string());
         let why = match vault.read(&name, range.clone()) {
             Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
-            Ok(_) => "the answer has a wrong length".to_owned(),
+            Ok(_) => "the response has the wrong length".to_owned(),
             Err(error) => error.to_string(),
         };
         // A missing bucket or a confused proxy says "not found" too, but then also of the marker.

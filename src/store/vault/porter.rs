@@ -51,8 +51,10 @@ impl Porter {
             let looked = self.look().await;
             let fault = self.store.vault_fault();
             match (&fault, std::mem::replace(&mut was_well, fault.is_none())) {
-                (Some(fault), true) => tracing::error!(%fault, "the object store fails; new payloads wait on the disk"),
-                (None, false) => tracing::info!("the object store works again"),
+                (Some(fault), true) => {
+                    tracing::error!(%fault, "requests to the object store are failing; new payloads stay on the local disk until it recovers")
+                }
+                (None, false) => tracing::info!("the object store has recovered"),
                 (Some(_), false) | (None, true) => {}
             }
             sleep(if looked.is_ok() { LOOK } else { AGAIN }).await;
@@ -107,7 +109,7 @@ impl Porter {
             let (file, size) = (&steps.reading, steps.reading.size());
             vault.write(&key, size, &|range| checked(file, range))?;
             let is_there = vault.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
-            if is_there { Ok(true) } else { Err(io::Error::other("an object does not read as it was written")) }
+            if is_there { Ok(true) } else { Err(io::Error::other("an uploaded object differs from the local file when it is read back")) }
         });
         if is_sent.await? { self.store.change_vault(VaultChange::Sent(name)).await } else { Ok(()) }
     }
@@ -125,7 +127,7 @@ impl Porter {
                 continue;
             };
             if let Err(error) = self.recall(name, size).await {
-                tracing::debug!(%name, %error, "a payload did not come back to the disk");
+                tracing::debug!(%name, %error, "cannot recall a payload to the local disk");
             }
         }
     }

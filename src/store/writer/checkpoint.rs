@@ -63,7 +63,7 @@ impl Drop for Checkpoint {
 }
 
 fn join(thread: JoinHandle<Result<(), Error>>) -> Result<(), Error> {
-    thread.join().unwrap_or_else(|_| Err(Error::Corrupted("the thread that fills the tables panicked".to_owned())))
+    thread.join().unwrap_or_else(|_| Err(Error::Corrupted("the checkpoint thread panicked".to_owned())))
 }
 
 /// Writes a frozen memtable to the tables, which then have all journal records before `until`.

@@ -71,7 +71,7 @@ impl Committer {
     /// Stops writing after a fault. The last commit can still be read.
     pub(crate) fn fail(&mut self, error: &Error) {
         if let Err(error) = self.await_checkpoint() {
-            tracing::debug!(%error, "moving rows of the journal into the tables failed too");
+            tracing::debug!(%error, "the running checkpoint failed too");
         }
         let shared = &self.shared;
         shared.database.health().ail(Ailment::of(error));
@@ -255,7 +255,7 @@ impl Committer {
 fn set_aside(shared: &Shared, outcome: &Outcome) {
     let Shared { folder, arrivals, pins, .. } = shared;
     for Damaged { hash, missed, free } in &outcome.damaged {
-        tracing::error!(%hash, "a payload was damaged; the node fetches it again if another node has it");
+        tracing::error!(%hash, "found a corrupt payload; it will be fetched again if another node has a copy");
         if !free {
             continue;
         }
@@ -264,7 +264,7 @@ fn set_aside(shared: &Shared, outcome: &Outcome) {
             None => folder.remove(*hash),
         };
         if let Err(error) = done {
-            tracing::warn!(%hash, %error, "cannot remove a damaged payload file; the next start removes it");
+            tracing::warn!(%hash, %error, "cannot remove a corrupt payload file; it will be removed at the next start");
         }
         pins.spare(&[*hash]);
     }
@@ -276,7 +276,7 @@ pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
     let removed = outcome.files.iter().map(|hash| (hash, shared.folder.remove(*hash)));
     for (hash, result) in removed.chain(outcome.shed.iter().map(|hash| (hash, shared.folder.shed(*hash)))) {
         if let Err(error) = result {
-            tracing::warn!(%hash, %error, "cannot remove a payload file; the next start removes it");
+            tracing::warn!(%hash, %error, "cannot remove a payload file; it will be removed at the next start");
         }
     }
     shared.pins.spare(&outcome.collected);

@@ -176,7 +176,7 @@ impl Queue {
     pub(crate) async fn ask(&self, request: impl FnOnce(Reply) -> Request) -> Result<(), StoreFault> {
         let (reply, done) = oneshot::channel();
         self.send(request(reply)).await?;
-        done.await.unwrap_or_else(|_| Err(StoreFault("the writer has ended".to_owned())))
+        done.await.unwrap_or_else(|_| Err(StoreFault("the writer thread has stopped".to_owned())))
     }
 
     /// Wakes the writer. A full queue needs no wake-up: its next batch looks at everything anyway.
@@ -184,7 +184,7 @@ impl Queue {
         if let Some(sender) = self.sender()
             && let Err(TrySendError::Closed(_)) = sender.try_send(Request::Wake)
         {
-            tracing::trace!("a pin outlived the writer; the next start removes what it kept");
+            tracing::trace!("a pin outlived the writer; its payload will be garbage-collected at the next start");
         }
     }
 
@@ -200,7 +200,7 @@ impl Queue {
 
 /// Refuses a request, because the queue is closed.
 fn refuse(request: Request) -> StoreFault {
-    let fault = StoreFault("it is closed".to_owned());
+    let fault = StoreFault("the store is closed".to_owned());
     answer(request, Err(fault.clone()));
     fault
 }
@@ -209,6 +209,6 @@ pub(crate) fn answer(request: Request, result: Result<(), StoreFault>) {
     if let Some(reply) = request.reply()
         && reply.send(result).is_err()
     {
-        tracing::trace!("no caller waits for this commit any more");
+        tracing::trace!("the caller stopped waiting for this commit");
     }
 }

@@ -106,11 +106,11 @@ impl Batch<'_> {
     pub(super) fn survives(&mut self, hash: ContentHash, size: u64, evidence: &Evidence) -> Result<bool, Error> {
         let Some(serial) = self.value(tables::VAULTED, hash)? else { return Ok(false) };
         if !matches!(evidence, Evidence::Object(_)) {
-            tracing::error!(%hash, "a payload file was damaged; the node reads the payload from its object store");
+            tracing::error!(%hash, "found a corrupt payload file; reading the payload from the object store instead");
             return if self.pins.condemn_files(hash) { self.shed(hash).map(|()| true) } else { Ok(true) };
         }
         let (name, has_file) = (ObjectName { hash, serial }, !self.is_only_vaulted(hash)?);
-        tracing::error!(%name, "an object is gone or fails its check; the node no longer uses it, and does not delete it");
+        tracing::error!(%name, "an object in the object store is missing or corrupt; the node stops using it, but does not delete it");
         self.withdraw(hash, size)?;
         // The fault may lie in the tree on the disk. Then an operator can still upload the object again.
         self.undoom(name)?;
