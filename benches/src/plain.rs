@@ -1,4 +1,4 @@
-//! One client with one connection, which reads or sends a large body as fast as a loop of system calls can. Also `dd`.
+//! Baselines: a single connection that sends or receives a large body as fast as possible, and `dd` for the disk.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};

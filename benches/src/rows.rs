@@ -1,4 +1,4 @@
-//! The rows: the load of each, and its goal.
+//! The benchmark cases: the load and the goal of each row of the result table.
 
 use crate::table::{Goal, Unit};
 

@@ -1,4 +1,4 @@
-//! A node as it is shipped, alone, with its log in a file.
+//! Runs a single node with its default settings, logging to a file.
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Who reads a bucket: by keys, and by GUIDs, which anybody can compute.
+//! Read access to a bucket is enforced both for keys and for GUIDs, which anybody can compute from a key.
 
 use gossip_cdn_cluster::{Node, alive, eventually};
 use gossip_cdn_protocol::BlobId;

@@ -1,4 +1,4 @@
-//! Closed networks: two commands and one copied text make one, and nobody else gets in.
+//! Closed networks: nodes join with an invitation, and nodes without one are refused.
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
-//! Bytes rot on a disk. No reader anywhere gets a wrong byte, the node replaces its copy from another holder, and it
-//! counts the damage.
+//! Bit rot: no reader ever gets a corrupt byte, and the node counts the corruption and repairs its copy from a peer.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

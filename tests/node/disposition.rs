@@ -1,4 +1,4 @@
-//! How a node offers payloads of strangers: to open or to save, and under which name.
+//! `Content-Disposition`: whether a browser displays or saves an untrusted payload, and under which file name.
 
 use crate::expected::path_of;
 use gossip_cdn_cluster::Node;

@@ -1,4 +1,4 @@
-//! Nothing acknowledged is lost.
+//! Durability: acknowledged writes survive when the node is killed.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! Changes, reported as they happen.
+//! The stream of server-sent events that reports changes.
 
 use gossip_cdn_cluster::{Events, Network, Node, eventually};
 

@@ -1,4 +1,5 @@
-//! A peer that lies, stutters, or belongs elsewhere changes nothing, and is counted.
+//! A peer that sends invalid or repeated data, or belongs to another cluster, changes nothing and is counted in
+//! metrics.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Faults around a node do not become faults of the node.
+//! A node copes with a record that has a wrong size, with empty fetches, and with another server at a peer's address.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

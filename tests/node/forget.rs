@@ -1,4 +1,4 @@
-//! Nodes forget a member that will not come back only when a person says so.
+//! A dead member is removed from the membership list only when an operator asks for it.
 
 use std::process::Command;
 

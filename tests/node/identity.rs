@@ -1,4 +1,4 @@
-//! One key, one node: data folders that were copied, or put back from a backup.
+//! Two nodes never share an identity, even if a data folder is copied or restored from a backup.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! A relay between a client and a node. It stops, cuts or corrupts the node's answer at a byte that the test names.
+//! A test proxy between a client and a node. It stalls, truncates or corrupts the response at a chosen byte.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

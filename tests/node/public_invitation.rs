@@ -1,4 +1,4 @@
-//! A bootstrap node that hands an invitation to whoever asks.
+//! A bootstrap node can hand out an invitation to every node that asks.
 
 use std::fs::{self, File};
 use std::path::Path;

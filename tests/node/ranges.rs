@@ -1,4 +1,4 @@
-//! Parts of payloads (RFC 9110 section 14), from the database and from files.
+//! Range requests (RFC 9110 section 14), for payloads in the database and in files.
 
 use crate::expected::{OTHER_TAG, etag, repr_digest};
 use gossip_cdn_cluster::{Answer, Node, noise, send};

@@ -1,4 +1,4 @@
-//! A stranger sends hostile messages to a network. Its nodes go on, know each other, and serve their clients.
+//! An outsider sends malicious messages to a network. Its nodes stay connected and keep serving their clients.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! Uploads that dribble are cut. Uploads that are slow but steady are not.
+//! Uploads below the minimum rate are aborted. Slow but steady uploads succeed.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;

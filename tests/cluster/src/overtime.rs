@@ -1,4 +1,4 @@
-//! Kills a process that has run for too long. The test that waits for it goes on and fails, so no test waits for ever.
+//! A watchdog that kills a child process after a timeout, so that a test fails instead of hanging.
 
 use std::collections::BTreeMap;
 use std::io::Write;

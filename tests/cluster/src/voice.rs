@@ -1,6 +1,7 @@
-//! A node that does not exist, or another one's key: for tests that speak as a node, in plain HTTP.
+//! Lets a test impersonate a node while it writes plain HTTP.
 //!
-//! Nodes speak by TLS with their keys. A [`Voice`] has such a key and adds the TLS, in both directions.
+//! Nodes authenticate each other with mutual TLS. A [`Voice`] holds a node key, either a new one or that of a real
+//! node, and adds TLS to connections in both directions.
 
 use std::future::Future;
 use std::io;

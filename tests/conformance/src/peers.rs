@@ -1,4 +1,4 @@
-//! Other servers, as their packages install them, over a folder of files.
+//! Runs nginx and Apache httpd, as installed by their packages, to serve a folder of files for comparison.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! A server's answer without the details that are its own: the spelling of validators, boundaries, error pages.
+//! Normalizes a response for comparison by removing what is specific to a server: validators, boundaries and error
+//! pages.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! What nodes agree about: their records, their payloads, and which nodes are alive.
+//! Checks that nodes have converged: the same records, the same payloads, and the same view of which nodes are alive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

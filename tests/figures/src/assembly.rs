@@ -1,4 +1,4 @@
-//! Nodes that belong to one history and all vote in it.
+//! Starts a group of nodes that share one message history and are all voters in it.
 
 use gossip_cdn_cluster::{Node, Server, bootstrap};
 use tempfile::TempDir;

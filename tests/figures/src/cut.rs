@@ -1,4 +1,4 @@
-//! Two halves of a network that cannot reach each other, writes and deletes on both sides, and their reunion.
+//! A network partition: both halves accept writes and deletes, and converge after the partition heals.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Many clients on one thread. They ask until the measurement beside them has ended.
+//! A load generator: many clients on one thread send requests until the measurement ends.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,5 +1,5 @@
-//! One node of three goes on alone for minutes: it takes messages, shows them as pending, and delivers none until
-//! another one is back.
+//! One node of three runs without a quorum for minutes. It accepts ordered messages and shows them as pending, but
+//! delivers none until a second node returns.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Two nodes with a cable between them, the same records and the same message history.
+//! Two nodes on a link whose traffic is counted, with the same records and the same message history.
 
 use std::time::Duration;
 

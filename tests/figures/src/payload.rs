@@ -1,4 +1,4 @@
-//! A large payload reaches two newcomers although one of its holders dies, and one of the newcomers, which comes back.
+//! Two new nodes fetch a large payload while one of its holders dies and one of the new nodes restarts.
 
 use std::io::{Read, Seek, SeekFrom, Write};
 

@@ -1,4 +1,4 @@
-//! How soon after the answer a blob is readable at every node.
+//! Propagation latency: the time from the response to an upload until the blob is readable at every node.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A start after kill -9.
+//! Startup time after `kill -9`.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Blobs of many sizes, whose bytes follow from their numbers.
+//! Test blobs of many sizes, each generated deterministically from its number.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,4 @@
-//! The coordinator of ordered messages dies again and again while clients send messages.
+//! Leader failover: the coordinator of ordered messages is killed repeatedly while clients send messages.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

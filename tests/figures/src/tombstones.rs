@@ -1,4 +1,4 @@
-//! The bytes that a delete leaves on disk for ever.
+//! The disk space that a tombstone takes permanently.
 
 use std::path::Path;
 
