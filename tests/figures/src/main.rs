@@ -10,40 +10,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 
-mod agreement;
-mod alone;
-mod assembly;
-mod chronicle;
-mod client;
-mod cost;
-mod crowd;
-mod cut;
-mod decisions;
-mod differences;
-mod etcd;
-mod filling;
-mod histories;
-mod idle;
-mod lan;
-mod latecomer;
-mod load;
-mod minority;
-mod namespaces;
-mod newcomer;
-mod pair;
-mod payload;
-mod placement;
-mod processes;
-mod report;
-mod restored;
-mod speakers;
-mod spread;
-mod start;
-mod stock;
-mod succession;
-mod tombstones;
-mod voices;
-mod waiting;
+mod blobs;
+mod harness;
+mod messages;
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
@@ -51,7 +20,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use crate::report::{Broken, Report};
+use crate::harness::report::{Broken, Report};
 
 /// Measures the release binaries of Gossip CDN: build them first, with `cargo build --release --workspace`.
 #[derive(Debug, Parser)]
@@ -133,13 +102,13 @@ enum What {
     },
     /// One of five nodes dies for good under reads and writes, and its copies come back. The nodes take their rate from
     /// `GOSSIP_CDN_REPAIR_RATE`.
-    Repair(placement::Size),
+    Repair(blobs::placement::Size),
     /// A node with a tenth of the blobs' size serves all of them.
-    Small(placement::Size),
+    Small(blobs::placement::Size),
     /// Six nodes of unequal spaces are filled until they refuse uploads. A seventh joins six that are half full.
-    Fill(placement::Size),
+    Fill(blobs::placement::Size),
     /// A node is drained while another restarts and a third stands still.
-    Drain(placement::Size),
+    Drain(blobs::placement::Size),
     /// Heartbeats on a segment: how soon nodes meet, and suspect one that stands still. Needs root.
     Lan {
         /// How often to measure.
@@ -200,27 +169,27 @@ enum What {
 
 fn measure(what: What) -> Result<Report, Broken> {
     match what {
-        What::Spread { writes } => spread::measure(writes),
-        What::Idle { records, seconds } => idle::measure(&records, seconds),
-        What::Differences { records, differences } => differences::measure(records, &differences),
-        What::Start { records } => start::measure(records),
-        What::Tombstones { count } => tombstones::measure(count),
-        What::Newcomer { records } => newcomer::measure(records),
-        What::Cut { writes, seconds } => cut::measure(writes, seconds),
-        What::Crowd { nodes, seconds } => crowd::measure(nodes, seconds),
-        What::Payload { mebibytes } => payload::measure(mebibytes),
-        What::Repair(size) => placement::repair(size.bytes()),
-        What::Small(size) => placement::small(size.bytes()),
-        What::Fill(size) => placement::fill(size.bytes()),
-        What::Drain(size) => placement::drain(size.bytes()),
-        What::Lan { times } => lan::measure(times),
-        What::Restored => restored::measure(),
-        What::Chronicle { clients, seconds } => chronicle::measure(clients, Duration::from_secs(seconds)),
-        What::Latecomer { messages } => latecomer::measure(messages),
-        What::Alone { networks } => alone::measure(networks),
-        What::Decisions { clients, seconds, turns } => decisions::measure(clients, Duration::from_secs(seconds), turns),
-        What::Minority { minutes } => minority::measure(Duration::from_secs(60 * minutes)),
-        What::Succession { times } => succession::measure(times),
+        What::Spread { writes } => blobs::spread::measure(writes),
+        What::Idle { records, seconds } => blobs::idle::measure(&records, seconds),
+        What::Differences { records, differences } => blobs::differences::measure(records, &differences),
+        What::Start { records } => blobs::start::measure(records),
+        What::Tombstones { count } => blobs::tombstones::measure(count),
+        What::Newcomer { records } => blobs::newcomer::measure(records),
+        What::Cut { writes, seconds } => blobs::cut::measure(writes, seconds),
+        What::Crowd { nodes, seconds } => blobs::crowd::measure(nodes, seconds),
+        What::Payload { mebibytes } => blobs::payload::measure(mebibytes),
+        What::Repair(size) => blobs::placement::repair(size.bytes()),
+        What::Small(size) => blobs::placement::small(size.bytes()),
+        What::Fill(size) => blobs::placement::fill(size.bytes()),
+        What::Drain(size) => blobs::placement::drain(size.bytes()),
+        What::Lan { times } => blobs::lan::measure(times),
+        What::Restored => blobs::restored::measure(),
+        What::Chronicle { clients, seconds } => messages::chronicle::measure(clients, Duration::from_secs(seconds)),
+        What::Latecomer { messages } => messages::latecomer::measure(messages),
+        What::Alone { networks } => messages::alone::measure(networks),
+        What::Decisions { clients, seconds, turns } => messages::decisions::measure(clients, Duration::from_secs(seconds), turns),
+        What::Minority { minutes } => messages::minority::measure(Duration::from_secs(60 * minutes)),
+        What::Succession { times } => messages::succession::measure(times),
     }
 }
 
@@ -237,7 +206,7 @@ fn main() -> ExitCode {
     match broken {
         Ok(()) => ExitCode::SUCCESS,
         Err(broken) => {
-            report::remark(&broken.to_string());
+            harness::report::remark(&broken.to_string());
             ExitCode::FAILURE
         }
     }

@@ -1,0 +1,14 @@
+//! Tools that the measurements share: clients, test data, network namespaces and the report.
+
+pub(crate) mod agreement;
+pub(crate) mod client;
+pub(crate) mod cost;
+pub(crate) mod etcd;
+pub(crate) mod filling;
+pub(crate) mod load;
+pub(crate) mod namespaces;
+pub(crate) mod pair;
+pub(crate) mod processes;
+pub(crate) mod report;
+pub(crate) mod stock;
+pub(crate) mod waiting;
