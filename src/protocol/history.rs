@@ -15,6 +15,7 @@
 mod asking;
 pub mod causal;
 pub mod chain;
+pub mod conflict;
 mod delivery;
 pub mod disk;
 pub mod epoch;

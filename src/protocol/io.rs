@@ -4,49 +4,28 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use crate::admission::{Expulsion, NotAdmitted};
-use crate::conditional::{Condition, Decision, Subject};
-use crate::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault};
 use crate::history::chain::Fork;
+use crate::history::conflict::Conflict;
 use crate::history::disk::{Founding, Order, Place};
 use crate::history::epoch::Epoch;
 use crate::history::message::{Body, Channel, MessageId};
 use crate::history::replica::Full;
 use crate::history::transaction::Transaction;
-use crate::identity::Conflict;
-use crate::ids::{BlobId, ContentHash, NodeId};
-use crate::item::{RecordKey, StateHash};
-use crate::lan::Heartbeat;
-use crate::member::{Member, MemberState};
-use crate::placement::NoPlace;
-use crate::placement::keeping::KeepingChange;
-use crate::placement::layout::{Layout, LayoutChange, LayoutFault};
-use crate::record::Record;
-use crate::store::{Missing, StoreFault};
-use crate::summary::Root;
-use crate::time::WallTime;
-use crate::version::{Payload, VersionId};
-use crate::wire::{Answer, Envelope, Introduction, Join, Request};
-
-/// A client's call, numbered by the shell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientCall(pub u64);
-
-/// A peer's request waiting for its answer, numbered by the shell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PeerCall(pub u64);
-
-/// A call to another node, numbered by the core.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OwnCall(pub u64);
-
-/// A persist. The core numbers persists in the order in which they must become durable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Token(pub u64);
-
-/// A transfer of payloads from one holder, numbered by the core.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TransferId(pub u64);
+use crate::model::admission::{Expulsion, NotAdmitted};
+use crate::model::condition::{Condition, Decision, Subject};
+use crate::model::error::StoreFault;
+use crate::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault};
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::item::{RecordKey, StateHash};
+use crate::model::keeping::KeepingChange;
+use crate::model::layout::{Layout, LayoutChange, LayoutFault, NoPlace};
+use crate::model::member::{Member, MemberState};
+use crate::model::record::Record;
+use crate::model::summary::Root;
+use crate::model::time::WallTime;
+use crate::model::version::{Payload, VersionId};
+use crate::store::Missing;
+use crate::wire::{Answer, Envelope, Heartbeat, Introduction, Join, Request};
 
 /// What happens to a node.
 #[derive(Debug, Clone)]
@@ -102,24 +81,6 @@ pub enum Output {
 
 /// Outputs, in the order in which the shell must perform them.
 pub type Outbox = Vec<Output>;
-
-/// The node to call.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
-    /// The node expected there; `None` if an operator gave only the address.
-    pub id: Option<NodeId>,
-    /// The id made from the key that it must show: see [`Member::key_id`].
-    pub key: Option<NodeId>,
-    /// Base URL.
-    pub address: String,
-}
-
-impl Target {
-    /// The node with that id and its first key, or any node, at that address.
-    pub fn new(id: Option<NodeId>, address: String) -> Self {
-        Self { id, key: id, address }
-    }
-}
 
 /// Why a call brought no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -362,17 +323,6 @@ pub struct Write {
     pub timeout: Duration,
 }
 
-/// What a write does to a blob.
-#[derive(Debug, Clone)]
-pub enum Change {
-    /// Store these bytes. They are durable, or on their way to disk ahead of the record.
-    Put(Payload),
-    /// Delete the blob.
-    Delete,
-    /// Write the content of that live version again, over all others.
-    Restore(VersionId),
-}
-
 /// Answers to clients.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
@@ -440,7 +390,7 @@ pub enum WriteFault {
     /// would keep them.
     NotHere(ContentHash),
     /// The bucket, key or headers break a rule, or do not belong to the GUID.
-    Object(crate::object::BadObject),
+    Object(crate::model::object::BadObject),
     /// The network has no place for the payload.
     NoPlace(NoPlace),
     /// The GUID names another owner.
@@ -454,7 +404,7 @@ pub enum WriteFault {
     /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
     StampsExhausted,
     /// So many nodes wrote this blob that other nodes would reject a record that names them all
-    /// ([`crate::record::MAX_BYTES`]).
+    /// ([`crate::model::record::MAX_BYTES`]).
     HistoryTooLong,
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
@@ -699,3 +649,13 @@ pub enum Event {
     /// A member's heartbeats have stopped, so this node calls it at once.
     Silent(NodeId),
 }
+
+// The former paths, which other crates still use.
+pub use crate::model::calls::ClientCall;
+pub use crate::model::calls::OwnCall;
+pub use crate::model::calls::PeerCall;
+pub use crate::model::calls::Target;
+pub use crate::model::calls::Token;
+pub use crate::model::calls::TransferId;
+pub use crate::model::condition::Change;
+// End of the former paths.

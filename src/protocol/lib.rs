@@ -35,51 +35,64 @@
 //! |---|---|---|
 //! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`object`], [`signing`], [`admission`], [`grant`], [`horizon`], [`conditional`], [`placement`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`receipts`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
 
-pub mod admission;
-mod allowance;
-pub mod conditional;
-pub mod grant;
+pub mod cas;
 pub mod history;
-pub mod horizon;
-pub mod identity;
-pub mod ids;
 pub mod io;
-pub mod item;
-pub mod lan;
-pub mod member;
 pub mod membership;
-pub mod memory;
+pub mod model;
 pub mod node;
-pub mod object;
-pub mod owner;
-pub mod parts;
 pub mod placement;
 pub mod planted;
-pub mod receipts;
-pub mod reconciliation;
-pub mod record;
-pub mod records;
-pub mod signing;
-pub mod sketch;
-pub mod snapshot;
-pub mod spread;
-pub mod stamp;
 pub mod store;
-pub mod summary;
-pub mod time;
-pub mod transfer;
-pub mod vector_clock;
-pub mod version;
-mod visibility;
+pub mod sync;
 pub mod wire;
 
-pub use ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
 pub use io::{Command, Event, Input, Output, Persist, Reply};
-pub use member::{Member, MemberState};
+pub use model::error::StoreFault;
+pub use model::ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
+pub use model::member::{Member, MemberState};
+pub use model::record::Record;
+pub use model::stamp::Stamp;
+pub use model::time::{Instant, Now, WallTime};
+pub use model::vector_clock::VectorClock;
+pub use model::version::{Content, Payload, Version, VersionId};
 pub use node::{Config, Identity, Node};
-pub use record::Record;
-pub use stamp::Stamp;
-pub use store::{Store, StoreFault};
-pub use time::{Instant, Now, WallTime};
-pub use vector_clock::VectorClock;
-pub use version::{Content, Payload, Version, VersionId};
+pub use store::Store;
+
+// The former paths, which other crates still use.
+pub use model::admission;
+#[doc(hidden)]
+pub mod conditional {
+    pub use crate::cas::write::*;
+    pub use crate::history::message::INTERNAL_MEDIA_TYPE as MEDIA_TYPE;
+    pub use crate::model::condition::Condition;
+    pub use crate::model::condition::Decision;
+    pub use crate::model::condition::Subject;
+}
+pub use model::grant;
+pub use model::horizon;
+pub use model::ids;
+pub use model::item;
+#[doc(hidden)]
+pub mod lan {
+    pub use crate::membership::lan::*;
+    pub use crate::wire::Heartbeat;
+    pub use crate::wire::MAX_DATAGRAM;
+    pub use crate::wire::Unheard;
+}
+pub use model::member;
+pub use model::object;
+pub use model::owner;
+pub use placement::parts;
+#[doc(hidden)]
+pub mod records {
+    pub use crate::model::item::first_key;
+    pub use crate::model::item::next_key;
+    pub use crate::sync::records::*;
+}
+pub use model::signing;
+pub use model::sketch;
+pub use model::summary;
+pub use model::version;
+pub use placement::transfer;
+// End of the former paths.

@@ -1,6 +1,6 @@
 //! Membership: which nodes are in the network, which of them answer, and which to try next.
 //!
-//! The claims and their order are SWIM's (see [`crate::member`]), and so is the procedure: a member that neither this
+//! The claims and their order are SWIM's (see [`crate::model::member`]), and so is the procedure: a member that neither this
 //! node nor others reach ([`probing`]) becomes suspect. It either refutes the suspicion with a greater incarnation, or
 //! is dead when its time is up. That time depends on how many nodes suspect it ([`suspicion`]) and on the health of
 //! this node itself ([`health`]), as in Lifeguard. A member is also dead when another node answers at its address.
@@ -18,14 +18,16 @@
 
 mod absent;
 mod acquaintance;
+pub(crate) mod allowance;
 pub(crate) mod contacts;
+pub mod duplicates;
 pub(crate) mod health;
+pub mod lan;
 #[cfg(test)]
 mod laws;
 mod live;
 pub mod probing;
 mod retry;
-pub(crate) mod schedule;
 pub mod suspicion;
 mod trust;
 mod unproven;
@@ -41,18 +43,19 @@ use self::acquaintance::Acquaintance;
 use self::health::LocalHealth;
 use self::live::Live;
 use self::retry::FIRST_PAUSE;
-use self::schedule::Schedule;
 use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
-use crate::admission::{Credentials, Expulsion, Scope};
 use crate::history::replica::Network;
 use crate::history::seats::VOTER_GRACE;
-use crate::ids::NodeId;
-use crate::io::{ForgetFault, Target};
-use crate::item::ItemHasher;
-use crate::member::{Member, MemberState, Suspicion};
+use crate::io::ForgetFault;
+use crate::model::admission::{Credentials, Expulsion, Scope};
+use crate::model::calls::Target;
+use crate::model::ids::NodeId;
+use crate::model::item::ItemHasher;
+use crate::model::member::{Member, MemberState, Suspicion};
+use crate::model::schedule::Schedule;
+use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
-use crate::time::Instant;
 
 /// How often a node calls a member that it suspects from its own experience.
 const CALL_INTERVAL: Duration = Duration::from_secs(1);
@@ -695,7 +698,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::ids::PublicKey;
+    use crate::model::ids::PublicKey;
 
     pub(super) fn member(n: u8, incarnation: u64, state: MemberState) -> Member {
         let key = PublicKey([n; 32]);

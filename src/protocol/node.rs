@@ -46,36 +46,39 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use self::identity::ending;
-use crate::admission::{Credentials, Expulsion};
-use crate::allowance::Allowances;
-use crate::grant::ledger::{Ledger, LedgerFault};
+use crate::history::conflict::Conflict;
 use crate::history::replica::{Asked, Replica};
-use crate::identity::{Conflict, Uniqueness};
-use crate::ids::{NodeId, PublicKey};
 use crate::io::{
-    AdoptFault, CallFault, ClientCall, Command, Counters, Event, ForgetFault, Input, Misbehaviour, NoHolder, Outbox, Output, OwnCall,
-    PeerCall, Persist, Refusal, Reply, SayFault, Token, WriteFault, Written,
+    AdoptFault, CallFault, Command, Counters, Event, ForgetFault, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, Refusal, Reply,
+    SayFault, WriteFault, Written,
 };
-use crate::item::{ItemHasher, RecordKey};
-use crate::lan::Lan;
-use crate::member::{Member, MemberState};
 use crate::membership::Membership;
+use crate::membership::allowance::Allowances;
 use crate::membership::contacts::Contacts;
+use crate::membership::duplicates::Uniqueness;
+use crate::membership::lan::Lan;
 use crate::membership::probing::Probes;
-use crate::membership::schedule::Schedule;
+use crate::model::admission::{Credentials, Expulsion};
+use crate::model::calls::{ClientCall, OwnCall, PeerCall, Token};
+use crate::model::error::StoreFault;
+use crate::model::grant::ledger::{Ledger, LedgerFault};
+use crate::model::ids::{NodeId, PublicKey};
+use crate::model::item::{ItemHasher, RecordKey};
+use crate::model::layout::{LayoutFault, PlacementConfig};
+use crate::model::member::{Member, MemberState};
+use crate::model::schedule::Schedule;
+use crate::model::stamp::HybridClock;
+use crate::model::time::{Instant, Now};
 use crate::node::history::Telling;
 use crate::node::placing::Placing;
-use crate::placement::layout::{LayoutFault, PlacementConfig};
-use crate::receipts::{Copies, Owed};
-use crate::reconciliation::{Reconciliation, ReconciliationStep, Served};
-use crate::records::Records;
-use crate::snapshot::{Question, Snapshot};
-use crate::spread::Spread;
-use crate::stamp::HybridClock;
-use crate::store::{Store, StoreFault};
-use crate::time::{Instant, Now};
-use crate::transfer::Transfers;
-use crate::visibility::Visibility;
+use crate::placement::receipts::{Copies, Owed};
+use crate::placement::transfer::Transfers;
+use crate::store::Store;
+use crate::sync::reconciliation::{Reconciliation, ReconciliationStep, Served};
+use crate::sync::records::Records;
+use crate::sync::snapshot::{Question, Snapshot};
+use crate::sync::spread::Spread;
+use crate::sync::visibility::Visibility;
 use crate::wire::{Envelope, VERSION};
 
 /// Time between two exchanges that a node begins, jittered by a tenth.
@@ -183,7 +186,7 @@ struct After {
     /// The persist lets go of copies, so their marks end with it.
     unmarks: bool,
     /// The payloads whose keeping it changes. A review meanwhile has seen their old state, so they get another.
-    reviewed: Vec<crate::ids::ContentHash>,
+    reviewed: Vec<crate::model::ids::ContentHash>,
     /// The client that issued or revoked a grant.
     granted: Option<ClientCall>,
 }
@@ -271,7 +274,7 @@ pub struct Node<S> {
     next_refill: Instant,
     /// If the disk has no room, records are not compared before this time.
     next_without_room: Instant,
-    refill_after: Option<crate::ids::ContentHash>,
+    refill_after: Option<crate::model::ids::ContentHash>,
     /// Shows that this node is out of its closed network. It then neither calls others nor answers them.
     expelled: Option<Expulsion>,
     /// Members that are expelled as soon as they have no vote, at that time at the latest, and who waits for it.

@@ -1,30 +1,27 @@
 //! The core's view of the disk: one small synchronous trait. The node implements it over redb, the simulator over a
 //! map.
 //!
-//! The trait only reads. Writing is an output with a completion ([`crate::Output::Persist`]), so the core never waits
+//! The trait only reads. Writing is an output with a completion ([`crate::io::Output::Persist`]), so the core never waits
 //! for a disk.
+
+pub mod memory;
 
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
-use crate::conditional::{Decision, Subject};
-use crate::grant::ledger::LedgerEntry;
 use crate::history::disk::HistoryStore;
 use crate::history::memory::MemoryHistory;
-use crate::ids::ContentHash;
-use crate::item::{Item, KeyHash, RecordKey};
-use crate::owner::OwnerId;
-use crate::placement::keeping::{LocalCopy, Names, Space};
-use crate::placement::layout::Layout;
-use crate::record::Record;
-use crate::records::{SCAN_PAGE, first_key, next_key};
-use crate::sketch::SketchHasher;
-use crate::summary::Summary;
-
-/// The store failed. The core stops; the shell opens the store anew and builds a new core.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the store failed: {0}")]
-pub struct StoreFault(pub String);
+use crate::model::condition::{Decision, Subject};
+use crate::model::error::StoreFault;
+use crate::model::grant::ledger::LedgerEntry;
+use crate::model::ids::ContentHash;
+use crate::model::item::{Item, KeyHash, RecordKey, SCAN_PAGE, first_key, next_key};
+use crate::model::keeping::{LocalCopy, Names, Space};
+use crate::model::layout::Layout;
+use crate::model::owner::OwnerId;
+use crate::model::record::Record;
+use crate::model::sketch::SketchHasher;
+use crate::model::summary::Summary;
 
 /// A payload that a record names and this node does not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +73,7 @@ pub trait Store {
                 break;
             }
             if let Some(record) = self.record(key)? {
-                bytes += crate::wire::record_size(&record);
+                bytes += crate::model::record::record_size(&record);
                 records.push((key, record));
             }
         }

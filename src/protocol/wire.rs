@@ -17,6 +17,7 @@
 
 mod calls;
 mod grants;
+mod heartbeat;
 mod members;
 mod packed;
 mod payloads;
@@ -28,14 +29,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::horizon::{BeyondHorizon, Horizon};
-use crate::ids::{BlobId, NodeId};
-use crate::member::{Member, Suspicion};
-use crate::record::{MAX_BYTES, Record};
-use crate::version::Malformed;
+use crate::model::horizon::{BeyondHorizon, Horizon};
+use crate::model::ids::{BlobId, NodeId};
+use crate::model::member::{Member, Suspicion};
+use crate::model::record::{MAX_BYTES, Record};
+use crate::model::version::Malformed;
 
 pub use calls::{Answer, Kind, Request};
 pub use grants::Grants;
+pub use heartbeat::{Heartbeat, MAX_DATAGRAM, Unheard};
 pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
 pub use payloads::{Holds, HoldsAnswer, PayloadRequest, PayloadsRequest, Receipt, Receipts};
 pub use placement::{Keeps, Leaving, MAX_COUNTED};
@@ -192,7 +194,7 @@ pub enum BadBody {
     Record(#[from] Malformed),
     /// A member breaks a rule.
     #[error("{0}")]
-    Member(#[from] crate::member::BadMember),
+    Member(#[from] crate::model::member::BadMember),
     /// A message of the history breaks a rule.
     #[error("{0}")]
     History(#[from] crate::history::message::BadMessage),
@@ -245,27 +247,17 @@ impl Rules for Rumors {
     }
 }
 
-/// About how many bytes of JSON a record takes; never too few.
-pub fn record_size(record: &Record) -> usize {
-    // These five take two bytes each; other control characters are refused.
-    let text = |text: &String| text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r')).count();
-    let clock_entry = 60;
-    record.versions().iter().fold(64, |total, version| {
-        let texts = version.content.payload().map_or(0, |payload| text(&payload.media_type) + payload.file_name.as_ref().map_or(0, text));
-        let more: usize = version.more.iter().map(|(name, value)| text(name) + text(value) + 8).sum();
-        let object = version.content.payload().and_then(|payload| payload.object.as_deref());
-        let object = object.map_or(0, |object| 64 + object.texts().map(|part| text(part) + 3).sum::<usize>());
-        total + 340 + texts + object + more + clock_entry * version.clock.iter().len()
-    })
-}
+// The former paths, which other crates still use.
+pub use crate::model::record::record_size;
+// End of the former paths.
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::horizon::tests::horizon;
-    use crate::item::{Item, KeyHash, StateHash};
-    use crate::sketch::{Cell, MAX_CELLS};
-    use crate::summary::{PARTITIONS, Root};
+    use crate::model::horizon::tests::horizon;
+    use crate::model::item::{Item, KeyHash, StateHash};
+    use crate::model::sketch::{Cell, MAX_CELLS};
+    use crate::model::summary::{PARTITIONS, Root};
 
     fn envelope<T>(body: T) -> Envelope<T> {
         let sender = NodeId::from_public_key(&[1; 32]);

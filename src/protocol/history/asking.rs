@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use crate::history::epoch::Epoch;
 use crate::history::talk::{Ask, Known, UpdateMe};
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 /// How long a session waits for nodes to say how far they are.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -255,7 +255,7 @@ impl CatchUp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     /// How many pages the node fetches, up to `most`, from a source that always announces another one.
     fn pages(brings: impl Fn(u32) -> bool, most: u32) -> u32 {

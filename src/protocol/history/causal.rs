@@ -38,9 +38,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::epoch::Epoch;
 use crate::history::message::{Body, Channel, Frontier, MAX_ORIGINS, Message, MessageId};
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
+use crate::model::time::{Instant, WallTime};
 use crate::planted::{Bug, is_planted};
-use crate::time::{Instant, WallTime};
 use early::{Before, Early};
 
 /// How often a pending message is retransmitted to voters that have not acknowledged it.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::message::{Channel, Message, MessageId};
 use crate::history::ordered::{Ballot, Batch, Entry};
-use crate::ids::{ContentHash, NodeId};
+use crate::model::ids::{ContentHash, NodeId};
 
 /// The chained hash at one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,8 +71,8 @@ mod tests {
     use super::*;
     use crate::history::epoch::Epoch;
     use crate::history::message::{Body, Frontier};
-    use crate::record::tests::node;
-    use crate::time::WallTime;
+    use crate::model::record::tests::node;
+    use crate::model::time::WallTime;
 
     #[test]
     fn every_part_of_a_batch_changes_all_later_links() {

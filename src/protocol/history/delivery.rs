@@ -13,9 +13,9 @@ use crate::history::causal::Causal;
 use crate::history::disk::{HistoryChange, Order, Place, Remembered};
 use crate::history::message::{Message, MessageId};
 use crate::history::ordered::{Batch, takes_its_place};
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
+use crate::model::time::WallTime;
 use crate::planted::{Bug, is_planted};
-use crate::time::WallTime;
 
 /// How far this node has delivered, and what it may deliver next.
 #[derive(Debug)]

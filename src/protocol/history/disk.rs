@@ -16,9 +16,9 @@ use crate::history::chain::Link;
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Message, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch};
-use crate::ids::NodeId;
-use crate::store::StoreFault;
-use crate::time::WallTime;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::time::WallTime;
 
 /// How a history began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
 /// Most voters. All other nodes are learners, which deliver the same history.
@@ -66,7 +66,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     fn epoch(voters: impl IntoIterator<Item = u8>) -> Epoch {
         Epoch { number: 3, voters: voters.into_iter().map(node).collect() }

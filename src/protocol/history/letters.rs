@@ -11,7 +11,7 @@ use crate::history::causal::{MAX_TOLD, TOLD_BUDGET, Tell};
 use crate::history::message::Message;
 use crate::history::ordered::{BATCH_BUDGET, Batch};
 use crate::history::talk::{Letter, MAX_SLOTS};
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 
 /// Most letters under way to one node.
 const MAX_UNDER_WAY: usize = 2;
@@ -128,7 +128,7 @@ fn merge(tell: &mut Tell, more: Tell) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     fn telling(epoch: u64) -> Tell {
         Tell { epoch, ..Tell::default() }

@@ -9,8 +9,8 @@ use crate::history::disk::{Founding, HistoryChange, HistoryStore, Owner, Place, 
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Message, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch};
-use crate::ids::NodeId;
-use crate::store::StoreFault;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
 
 /// The tables of one history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -13,14 +13,16 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::horizon::{BeyondHorizon, Horizon};
-use crate::ids::{BadName, NodeId, text_serde};
-use crate::stamp::Stamp;
-use crate::time::WallTime;
-use crate::version::MAX_TEXT;
+use crate::model::horizon::{BeyondHorizon, Horizon};
+use crate::model::ids::{BadName, NodeId, text_serde};
+use crate::model::stamp::Stamp;
+use crate::model::time::WallTime;
+use crate::model::version::MAX_TEXT;
 
 /// Largest body of a message, in bytes.
 pub const MAX_BODY: usize = 64 << 10;
+/// The media type of conditional writes. Clients can neither send nor read these messages.
+pub const INTERNAL_MEDIA_TYPE: &str = "application/vnd.gossip-cdn.conditional-write";
 /// Most origins of one history. This version does not support networks in which more nodes send messages.
 pub const MAX_ORIGINS: usize = 10_000;
 /// Most names in a frontier: the newest message of each origin, and the origin's last ordered one. Usually there are 0
@@ -191,6 +193,11 @@ pub enum BadMessage {
 }
 
 impl Message {
+    /// Whether a node sent it for its own ends, so that clients must not see it.
+    pub fn is_internal(&self) -> bool {
+        self.media_type == INTERNAL_MEDIA_TYPE
+    }
+
     /// An upper bound, a little too high, for the bytes that it takes in a call to another node. Calls are filled by
     /// it. A body of control characters takes six times its own size.
     pub fn length(&self) -> usize {
@@ -271,8 +278,8 @@ mod base64_bytes {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::horizon::tests::horizon;
-    use crate::record::tests::node;
+    use crate::model::horizon::tests::horizon;
+    use crate::model::record::tests::node;
 
     /// A message of node `origin`, after `newest`.
     pub(crate) fn message(origin: u8, channel: Channel, sequence: u64, newest: &[MessageId]) -> Message {

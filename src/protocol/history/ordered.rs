@@ -43,10 +43,10 @@ use crate::history::disk::{HistoryChange, Remembered};
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Frontier, Message, MessageId};
 use crate::history::transaction::{Line, Signal, Transaction};
-use crate::ids::NodeId;
-use crate::io::PeerCall;
+use crate::model::calls::PeerCall;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
-use crate::time::Instant;
 
 use coordinating::{Coordinator, Phase};
 use guests::Guests;

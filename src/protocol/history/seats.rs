@@ -19,8 +19,8 @@ use std::time::Duration;
 use crate::history::epoch::{Epoch, MAX_VOTERS};
 use crate::history::message::{Channel, MessageId};
 use crate::history::talk::Holdings;
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 /// A voter that has been gone for this long gives its seat to a learner that has caught up.
 pub(crate) const VOTER_GRACE: Duration = Duration::from_secs(60);
@@ -194,7 +194,7 @@ fn has_all(holdings: &Holdings, all: &Holdings) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     fn three() -> Epoch {
         Epoch { number: 4, voters: [1, 2, 3].map(node).into() }

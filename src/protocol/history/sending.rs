@@ -11,9 +11,9 @@ use std::time::Duration;
 use crate::history::disk::{HistoryStore, Place};
 use crate::history::message::{Channel, MessageId};
 use crate::history::talk::{MAX_PIECES, PAGE_BUDGET, Piece, Update, UpdateMe};
-use crate::ids::NodeId;
-use crate::store::StoreFault;
-use crate::time::Instant;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 /// Most nodes served at once.
 pub(super) const MAX_SERVED: usize = 4;
@@ -163,8 +163,8 @@ mod tests {
     use crate::history::message::tests::message;
     use crate::history::message::{Frontier, Message};
     use crate::history::ordered::{Batch, Entry};
-    use crate::record::tests::node;
-    use crate::time::WallTime;
+    use crate::model::record::tests::node;
+    use crate::model::time::WallTime;
 
     #[test]
     fn slots_without_a_message_come_before_the_messages_that_follow_them() {

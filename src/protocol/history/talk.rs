@@ -14,7 +14,7 @@ use crate::history::chain::Link;
 use crate::history::disk::Founding;
 use crate::history::message::{Message, MessageId};
 use crate::history::ordered::{Ballot, Batch, Step, Vote};
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 pub use parts::Part;
 
 /// Most slots in one letter. Nodes learn of others when they compare histories.

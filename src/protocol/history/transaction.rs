@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::time::Instant;
+use crate::model::time::Instant;
 
 /// A state of the founding table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -11,8 +11,8 @@ use std::time::Duration;
 use rand::rngs::ChaCha8Rng;
 
 use super::retry::Retry;
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 /// Time between two tries, whichever members they go to.
 const TRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,7 +82,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     const SECOND: u64 = 1_000_000;
 

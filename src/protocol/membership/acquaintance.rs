@@ -16,7 +16,7 @@ use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use super::live::Live;
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 
 #[derive(Debug, Default)]
 pub(super) struct Acquaintance {
@@ -100,7 +100,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     fn knowing(met: u8, strangers: u8) -> Acquaintance {
         let mut acquaintance = Acquaintance::default();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::rngs::ChaCha8Rng;
 
 use super::retry::{FIRST_PAUSE, Retry};
-use crate::time::Instant;
+use crate::model::time::Instant;
 
 /// How often a node renews its registration with a bootstrap node that answers.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 
 /// Ids in no order, and the place of each.
 #[derive(Debug, Default)]
@@ -89,7 +89,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     fn live(count: u8) -> Live {
         let mut live = Live::default();

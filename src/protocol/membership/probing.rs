@@ -15,9 +15,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::schedule::Schedule;
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::schedule::Schedule;
+use crate::model::time::Instant;
 
 /// How long a direct probe waits for its answer.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -139,7 +139,7 @@ impl Probes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     const MS: u64 = 1000;
 

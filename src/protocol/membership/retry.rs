@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
-use crate::time::Instant;
+use crate::model::time::Instant;
 
 /// Longest pause between two tries of the same dead member, and of a silent bootstrap node.
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(45);

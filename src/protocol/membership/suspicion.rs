@@ -14,8 +14,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 /// Min: with as many confirmations as are looked for.
 pub const SHORTEST_SUSPICION: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ impl Suspected {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     const SECOND: u64 = 1_000_000;
 

@@ -11,10 +11,10 @@
 use uuid::Uuid;
 
 use super::Membership;
-use crate::admission::Proof;
-use crate::ids::NodeId;
-use crate::member::Member;
-use crate::owner::OwnerId;
+use crate::model::admission::Proof;
+use crate::model::ids::NodeId;
+use crate::model::member::Member;
+use crate::model::owner::OwnerId;
 
 impl Membership {
     /// The owner of a member; `None` for an expelled node, and for a stranger to a closed network.

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::time::Instant;
+use crate::model::time::Instant;
 
 /// The time over which addresses are counted.
 const SPAN: Duration = Duration::from_secs(60);

@@ -1,16 +1,17 @@
 //! Who belongs to a closed network, and which claims about its members a node takes. In an open network every node
 //! belongs, and no claim is signed.
 
-use crate::admission::{MAX_NODES_OF_GUEST, NotAdmitted, Scope};
-use crate::allowance;
-use crate::horizon::MODEST;
-use crate::ids::{NodeId, PublicKey};
-use crate::io::{Outbox, Target};
-use crate::member::{Member, MemberState};
+use crate::io::Outbox;
+use crate::membership::allowance;
+use crate::model::admission::{MAX_NODES_OF_GUEST, NotAdmitted, Scope};
+use crate::model::calls::Target;
+use crate::model::horizon::MODEST;
+use crate::model::ids::{NodeId, PublicKey};
+use crate::model::member::{Member, MemberState};
+use crate::model::time::Now;
 use crate::node::{Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
-use crate::time::Now;
 use crate::wire::{Answer, Envelope, MembersRequest, Request};
 
 /// Where claims come from.

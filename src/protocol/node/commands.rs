@@ -1,21 +1,23 @@
 //! Commands of clients.
 
-use crate::admission::NotAdmitted;
-use crate::ids::{BlobId, NodeId};
 use crate::io::{
-    Change, ClientCall, Command, Event, Holders, MemberView, NoHolder, Outbox, Output, Persist, RecordChange, Reply, Status, Token, Write,
-    WriteFault, Written,
+    Command, Event, Holders, MemberView, NoHolder, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteFault, Written,
 };
-use crate::item::RecordKey;
-use crate::member::is_base_url;
+use crate::model::admission::NotAdmitted;
+use crate::model::calls::{ClientCall, Token};
+use crate::model::condition::Change;
+use crate::model::error::StoreFault;
+use crate::model::ids::{BlobId, NodeId};
+use crate::model::item::RecordKey;
+use crate::model::member::is_base_url;
+use crate::model::record::{MAX_BYTES, Record, record_size};
+use crate::model::stamp::Stamp;
+use crate::model::time::{Instant, Now};
+use crate::model::version::{Content, Version};
 use crate::node::{After, Copying, HolderSearch, Node, Purpose};
 use crate::planted::{Bug, is_planted};
-use crate::record::{MAX_BYTES, Record};
-use crate::stamp::Stamp;
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::{Instant, Now};
-use crate::version::{Content, Version};
-use crate::wire::{Holds, MembersRequest, Request, record_size};
+use crate::store::{Missing, Store};
+use crate::wire::{Holds, MembersRequest, Request};
 
 /// How many members are asked whether they hold a payload.
 const MAX_ASKED: usize = 32;
@@ -230,7 +232,7 @@ impl<S: Store> Node<S> {
         // Whoever answers there may be a stranger. A closed network tells it nothing about others.
         let members = if self.credentials.is_some() { vec![self.membership.me().clone()] } else { self.membership.list() };
         let request = Request::Members(MembersRequest { members, full: true });
-        let target = crate::io::Target::new(None, address.clone());
+        let target = crate::model::calls::Target::new(None, address.clone());
         self.call(target, request, Purpose::Introduction(address, call), out);
     }
 

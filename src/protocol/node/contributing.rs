@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::item::RecordKey;
+use crate::model::item::RecordKey;
+use crate::model::layout::Contribution;
+use crate::model::owner::OwnerId;
 use crate::node::Node;
-use crate::owner::OwnerId;
-use crate::placement::Contribution;
 use crate::store::Store;
 
 impl<S: Store> Node<S> {

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{ContentHash, NodeId};
-use crate::io::{ClientCall, Outbox, Output, Reply};
+use crate::io::{Outbox, Output, Reply};
+use crate::model::calls::ClientCall;
+use crate::model::error::StoreFault;
+use crate::model::ids::{ContentHash, NodeId};
+use crate::model::time::Now;
 use crate::node::{Node, Purpose};
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::Now;
+use crate::store::{Missing, Store};
 use crate::wire::{Keeps, MAX_COUNTED, Request};
 
 /// How many members are asked besides the likely holders: for a client, and in a search.

@@ -5,18 +5,21 @@
 
 use std::collections::BTreeMap;
 
-use crate::conditional::{ConditionalWrite, Decision, Subject};
+use crate::cas::write::ConditionalWrite;
 use crate::history::disk::HistoryChange;
-use crate::horizon::Horizon;
-use crate::ids::NodeId;
-use crate::io::{Outbox, Persist, RecordChange, Token};
+use crate::io::{Outbox, Persist, RecordChange};
+use crate::model::calls::Token;
+use crate::model::condition::{Decision, Subject};
+use crate::model::error::StoreFault;
+use crate::model::horizon::Horizon;
+use crate::model::ids::NodeId;
+use crate::model::owner::OwnerId;
+use crate::model::stamp::Stamp;
+use crate::model::time::Now;
 use crate::node::Node;
 use crate::node::merging::{Via, merged};
-use crate::owner::OwnerId;
 use crate::planted::{Bug, is_planted};
-use crate::stamp::Stamp;
-use crate::store::{Store, StoreFault};
-use crate::time::Now;
+use crate::store::Store;
 
 /// The decisions on their way to the disk, each with the last persist that carries it. The history bounds them: it
 /// fetches nothing while many of its persists are under way.

@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::allowance;
-use crate::ids::NodeId;
 use crate::io::{CallFault, Misbehaviour, Outbox};
+use crate::membership::allowance;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::time::Now;
 use crate::node::merging::Via;
 use crate::node::{MAX_RECONCILED_AT_ONCE, Node, Purpose};
 use crate::planted::{Bug, is_planted};
-use crate::reconciliation::{MAX_CALLS_AT_ONCE, ReconciliationStep, records_of};
-use crate::store::{Store, StoreFault};
-use crate::time::Now;
+use crate::store::Store;
+use crate::sync::reconciliation::{MAX_CALLS_AT_ONCE, ReconciliationStep, records_of};
 use crate::wire::{Answer, Compared, Digest, FIRST_CELLS, MAX_RECORDS, RecordsAnswer, RecordsRequest};
 
 /// How often a node without room on its disk compares its records with others'.

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::admission::{Expulsion, Scope};
-use crate::ids::NodeId;
-use crate::io::{ClientCall, Event, ForgetFault, Outbox, Output, Persist, Reply};
-use crate::member::Member;
+use crate::io::{Event, ForgetFault, Outbox, Output, Persist, Reply};
+use crate::model::admission::{Expulsion, Scope};
+use crate::model::calls::ClientCall;
+use crate::model::ids::NodeId;
+use crate::model::member::Member;
+use crate::model::time::Now;
 use crate::node::{After, Node};
 use crate::store::Store;
-use crate::time::Now;
 
 /// How long a member that is to be expelled may take to give up its vote. With few nodes this takes some seconds.
 const VACATING: Duration = Duration::from_secs(10);

@@ -1,11 +1,12 @@
 //! Payloads that arrive, receipts for them, and the search for their holders.
 
-use crate::ids::{ContentHash, NodeId};
-use crate::io::{ClientCall, FetchFault, Misbehaviour, Outbox, Output, Reply, TransferId};
+use crate::io::{FetchFault, Misbehaviour, Outbox, Output, Reply};
+use crate::model::calls::{ClientCall, TransferId};
+use crate::model::ids::{ContentHash, NodeId};
+use crate::model::time::Now;
 use crate::node::Node;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
-use crate::time::Now;
 use crate::wire::Receipts;
 
 impl<S: Store> Node<S> {

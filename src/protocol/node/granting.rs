@@ -3,13 +3,14 @@
 //! 1. A node shows its ledger only to the nodes of its owner, and takes entries only from them.
 //! 2. It sends a new grant and a revocation to all of them at once. Exchanges find every other difference.
 
-use crate::grant::ledger::{Ledger, LedgerChange, LedgerEntry};
-use crate::grant::{Grant, Invalid};
-use crate::ids::{NodeId, PublicKey};
-use crate::io::{ClientCall, Outbox, Output, Persist, Reply};
+use crate::io::{Outbox, Output, Persist, Reply};
+use crate::model::calls::ClientCall;
+use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerEntry};
+use crate::model::grant::{Grant, Invalid};
+use crate::model::ids::{NodeId, PublicKey};
+use crate::model::time::Now;
 use crate::node::{After, Node, Purpose};
 use crate::store::Store;
-use crate::time::Now;
 use crate::wire::{Grants, Request};
 
 impl<S: Store> Node<S> {

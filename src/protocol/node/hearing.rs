@@ -1,14 +1,13 @@
 //! Heartbeats on the local network, and members whose heartbeats have stopped.
 
-use crate::horizon::Horizon;
 use crate::io::{Event, Outbox, Output};
-use crate::lan::Heartbeat;
-use crate::member::{Member, MemberState};
 use crate::membership::Membership;
+use crate::model::horizon::Horizon;
+use crate::model::member::{Member, MemberState};
+use crate::model::time::Now;
 use crate::node::Node;
 use crate::store::Store;
-use crate::time::Now;
-use crate::wire::VERSION;
+use crate::wire::{Heartbeat, VERSION};
 
 impl<S: Store> Node<S> {
     /// Handles a datagram. If it is no heartbeat of this cluster, it changes nothing.
@@ -79,11 +78,12 @@ impl<S: Store> Node<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{NodeId, PublicKey};
-    use crate::io::{CallFault, ClientCall, Command, Input, OwnCall};
-    use crate::memory::MemoryStore;
+    use crate::io::{CallFault, Command, Input};
+    use crate::model::calls::{ClientCall, OwnCall};
+    use crate::model::ids::{NodeId, PublicKey};
+    use crate::model::time::{Instant, WallTime};
     use crate::node::{Config, Identity};
-    use crate::time::{Instant, WallTime};
+    use crate::store::memory::MemoryStore;
     use crate::wire::{Answer, Compared, Envelope};
 
     fn at(millis: u64) -> Now {
@@ -200,7 +200,7 @@ mod tests {
         for n in 2..=u8::MAX {
             given(&mut node, 1, datagram(&heartbeat(n, 1)));
         }
-        assert_eq!(node.membership.others().count(), crate::lan::MAX_NEIGHBOURS);
+        assert_eq!(node.membership.others().count(), crate::membership::lan::MAX_NEIGHBOURS);
         let heard = node.counters.heartbeats_heard;
         given(&mut node, 2, datagram(&heartbeat(2, 1)));
         assert_eq!(node.counters.heartbeats_heard, heard + 1);

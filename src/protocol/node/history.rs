@@ -10,19 +10,18 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::conditional::MEDIA_TYPE;
 use crate::history::disk::{Founding, HistoryChange};
-use crate::history::message::{Body, Channel, MessageId};
+use crate::history::message::{Body, Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{Asked, Effect, Replica, World};
 use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall};
-use crate::ids::NodeId;
-use crate::io::{
-    AdoptFault, ClientCall, Event, HistoryStatus, Outbox, Output, PeerCall, Persist, Refusal, Reply, Said, Say, SayFault, Standing, Token,
-};
+use crate::io::{AdoptFault, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayFault, Standing};
+use crate::model::calls::{ClientCall, PeerCall, Token};
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::time::{Instant, Now};
 use crate::node::{After, Node, Purpose};
 use crate::planted::{Bug, is_planted};
-use crate::store::{Store, StoreFault};
-use crate::time::{Instant, Now};
+use crate::store::Store;
 use crate::wire::{Answer, Request};
 
 /// If a node hears from no other node for this long, it asks for what it missed when it hears from one again.
@@ -252,7 +251,7 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_say(&mut self, now: Now, call: ClientCall, say: Say, out: &mut Outbox) {
-        if say.media_type == MEDIA_TYPE {
+        if say.media_type == INTERNAL_MEDIA_TYPE {
             return out.push(Output::Reply(call, Reply::Say(Err(SayFault::Reserved))));
         }
         if self.history.is_joining() && self.telling.held.len() < MAX_HELD {
@@ -275,7 +274,8 @@ impl<S: Store> Node<S> {
     /// Sends a conditional write. Returns the name of its message, or `None` while too many messages wait.
     pub(super) fn say_internally(&mut self, now: Now, body: Body, out: &mut Outbox) -> Option<MessageId> {
         self.telling.urgent = true;
-        self.with_history(now, out, |replica, world, out| replica.on_local(world, Channel::Ordered, MEDIA_TYPE.into(), body, out)).ok()
+        self.with_history(now, out, |replica, world, out| replica.on_local(world, Channel::Ordered, INTERNAL_MEDIA_TYPE.into(), body, out))
+            .ok()
     }
 
     pub(super) fn on_adopt(&mut self, now: Now, call: ClientCall, id: uuid::Uuid, out: &mut Outbox) {

@@ -1,13 +1,14 @@
 //! What a node does when it finds that another node has its key too.
 
-use crate::horizon::Horizon;
-use crate::identity::Conflict;
+use crate::history::conflict::Conflict;
 use crate::io::{Input, Outbox, Output};
-use crate::member::Member;
+use crate::model::error::StoreFault;
+use crate::model::horizon::Horizon;
+use crate::model::member::Member;
+use crate::model::record::Record;
+use crate::model::time::Now;
 use crate::node::{Node, refuse};
-use crate::record::Record;
-use crate::store::{Store, StoreFault};
-use crate::time::Now;
+use crate::store::Store;
 use crate::wire::Request;
 
 impl<S: Store> Node<S> {
@@ -77,15 +78,16 @@ pub(super) fn ending(conflict: &Conflict) -> StoreFault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{BlobId, ContentHash, NodeId, PublicKey};
-    use crate::io::{ClientCall, Command, PeerCall, Refusal, Reply, SayFault, WriteFault};
-    use crate::member::MemberState;
-    use crate::memory::MemoryStore;
+    use crate::io::{Command, Refusal, Reply, SayFault, WriteFault};
+    use crate::model::calls::{ClientCall, PeerCall};
+    use crate::model::ids::{BlobId, ContentHash, NodeId, PublicKey};
+    use crate::model::member::MemberState;
+    use crate::model::stamp::Stamp;
+    use crate::model::time::{Instant, WallTime};
+    use crate::model::vector_clock::VectorClock;
+    use crate::model::version::{Content, Version};
     use crate::node::{Config, Identity};
-    use crate::stamp::Stamp;
-    use crate::time::{Instant, WallTime};
-    use crate::vector_clock::VectorClock;
-    use crate::version::{Content, Version};
+    use crate::store::memory::MemoryStore;
     use crate::wire::{Envelope, Introduction, MembersRequest, RecordEntry, Rumors, VERSION};
 
     fn deleted(n: u8, stamp: u64) -> Record {
@@ -212,10 +214,10 @@ mod tests {
         crate::io::Say { channel: crate::history::message::Channel::Causal, media_type: "text/plain".into(), body, wait: None }
     }
 
-    fn put() -> crate::io::Change {
+    fn put() -> crate::model::condition::Change {
         let hash = ContentHash::of(b"a");
-        let sha256 = crate::ids::Sha256Digest([0; 32]);
-        crate::io::Change::Put(crate::version::Payload {
+        let sha256 = crate::model::ids::Sha256Digest([0; 32]);
+        crate::model::condition::Change::Put(crate::model::version::Payload {
             hash,
             sha256,
             size: 1,

@@ -12,16 +12,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::allowance;
-use crate::ids::{ContentHash, NodeId};
-use crate::io::{Outbox, Output, PeerCall, Persist};
+use crate::io::{Outbox, Output, Persist};
+use crate::membership::allowance;
+use crate::model::calls::PeerCall;
+use crate::model::error::StoreFault;
+use crate::model::ids::{ContentHash, NodeId};
+use crate::model::keeping::{KeepingChange, Names};
+use crate::model::rendezvous::suffice;
+use crate::model::time::{Instant, Now};
 use crate::node::{After, Node, Purpose};
-use crate::placement::keeping::{KeepingChange, Names};
-use crate::placement::suffice;
 use crate::planted::{Bug, is_planted};
-use crate::reconciliation::BUSY;
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::{Instant, Now};
+use crate::store::{Missing, Store};
+use crate::sync::reconciliation::BUSY;
 use crate::wire::{Answer, Keeps, Leaving, Request};
 
 /// How long after the question its answers count.

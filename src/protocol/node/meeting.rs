@@ -1,16 +1,16 @@
 //! Meeting other nodes: signs of life, member lists, introductions.
 
-use crate::allowance;
-use crate::horizon::Horizon;
-use crate::ids::NodeId;
-use crate::io::{CallFault, ClientCall, Event, Outbox, Output, OwnCall, Persist, Reply, Target};
-use crate::member::{Member, MemberState, Suspicion};
-use crate::membership::{Doubt, Heard, Merged};
+use crate::io::{CallFault, Event, Outbox, Output, Persist, Reply};
+use crate::membership::{Doubt, Heard, Merged, allowance};
+use crate::model::calls::{ClientCall, OwnCall, Target};
+use crate::model::horizon::Horizon;
+use crate::model::ids::NodeId;
+use crate::model::member::{Member, MemberState, Suspicion};
+use crate::model::time::Now;
 use crate::node::admitting::Informant;
 use crate::node::{After, Node, Purpose};
-use crate::spread::{FAN_OUT, MAX_PUSHED_ON};
 use crate::store::Store;
-use crate::time::Now;
+use crate::sync::spread::{FAN_OUT, MAX_PUSHED_ON};
 use crate::wire::{Introduction, MembersRequest, Request};
 
 impl<S: Store> Node<S> {

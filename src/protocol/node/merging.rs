@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{BlobId, NodeId};
 use crate::io::{Event, Outbox, Output};
-use crate::item::RecordKey;
+use crate::model::error::StoreFault;
+use crate::model::ids::{BlobId, NodeId};
+use crate::model::item::RecordKey;
+use crate::model::owner::OwnerId;
+use crate::model::record::{MAX_BYTES, MAX_VERSIONS, Record, record_size};
+use crate::model::time::Now;
+use crate::model::version::Content;
 use crate::node::{After, Node};
-use crate::owner::OwnerId;
+use crate::placement::transfer::MAX_WANTS;
 use crate::planted::{Bug, is_planted};
-use crate::record::{MAX_BYTES, MAX_VERSIONS, Record};
-use crate::records::Records;
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::Now;
-use crate::transfer::MAX_WANTS;
-use crate::version::Content;
-use crate::wire::{self, RecordEntry, Rumors};
+use crate::store::{Missing, Store};
+use crate::sync::records::Records;
+use crate::wire::{RecordEntry, Rumors};
 
 /// How records came here, which decides whether they are pushed on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +96,7 @@ impl<S: Store> Node<S> {
         }
         self.want_payloads(now, from, &changes, via)?;
         self.persist_records(changes, false, After::default(), out);
-        let few = keys.len() <= crate::spread::MAX_PUSHED_ON;
+        let few = keys.len() <= crate::sync::spread::MAX_PUSHED_ON;
         if via == Via::Rumor || via == Via::Given && few {
             for key in &keys {
                 self.push_fresh(*key, &[from]);
@@ -160,10 +161,10 @@ impl<S: Store> Node<S> {
 pub(super) fn merged(before: &Record, versions: Record, of_guests: bool) -> Option<Record> {
     if before.winner().is_none() {
         // A record that was read is an antichain already.
-        return Some(versions).filter(|record| record.winner().is_some() && wire::record_size(record) <= MAX_BYTES);
+        return Some(versions).filter(|record| record.winner().is_some() && record_size(record) <= MAX_BYTES);
     }
     let mut record = before.clone();
-    let is_bearable = |record: &Record| record.versions().len() <= MAX_VERSIONS && wire::record_size(record) <= MAX_BYTES;
+    let is_bearable = |record: &Record| record.versions().len() <= MAX_VERSIONS && record_size(record) <= MAX_BYTES;
     let changed = record.merge(&versions);
     while of_guests && !is_bearable(&record) {
         record.drop_last();

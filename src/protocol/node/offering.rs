@@ -7,17 +7,19 @@
 
 use std::time::Duration;
 
-use crate::allowance;
-use crate::horizon::MODEST;
-use crate::ids::NodeId;
-use crate::io::{ClientCall, Outbox, Output, Persist, Reply};
-use crate::member::MemberState;
+use crate::io::{Outbox, Output, Persist, Reply};
+use crate::membership::allowance;
+use crate::model::calls::ClientCall;
+use crate::model::error::StoreFault;
+use crate::model::horizon::MODEST;
+use crate::model::ids::NodeId;
+use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutFault, NetworkSettings, Offer};
+use crate::model::member::MemberState;
+use crate::model::owner::OwnerId;
+use crate::model::rendezvous::Site;
+use crate::model::time::Now;
 use crate::node::{After, Node, Purpose};
-use crate::owner::OwnerId;
-use crate::placement::Site;
-use crate::placement::layout::{CopyCount, Layout, LayoutChange, LayoutFault, NetworkSettings, Offer};
-use crate::store::{Store, StoreFault};
-use crate::time::Now;
+use crate::store::Store;
 use crate::wire::{MAX_COUNTED, Request};
 
 /// How many peers hear of a change at once.

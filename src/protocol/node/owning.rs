@@ -12,19 +12,20 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
 
-use crate::allowance;
-use crate::horizon::Horizon;
-use crate::ids::{BlobId, ContentHash, NodeId};
 use crate::io::{Misbehaviour, Outbox};
-use crate::item::KeyHash;
-use crate::member::Member;
+use crate::membership::allowance;
+use crate::model::error::StoreFault;
+use crate::model::horizon::Horizon;
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::item::KeyHash;
+use crate::model::member::Member;
+use crate::model::owner::OwnerId;
+use crate::model::record::Record;
+use crate::model::time::Now;
+use crate::model::version::Version;
 use crate::node::Node;
-use crate::owner::OwnerId;
 use crate::planted::{Bug, is_planted};
-use crate::record::Record;
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::Now;
-use crate::version::Version;
+use crate::store::{Missing, Store};
 
 /// How many of the records that name one payload are read at a time.
 const MAX_CLAIMANTS: usize = 1024;

@@ -1,15 +1,17 @@
 //! Requests of peers, and peers' answers to this node's calls.
 
-use crate::admission::NotAdmitted;
-use crate::allowance;
-use crate::horizon::Horizon;
-use crate::ids::NodeId;
-use crate::io::{CallFault, Event, Misbehaviour, Outbox, Output, OwnCall, PeerCall, Refusal};
+use crate::io::{CallFault, Event, Misbehaviour, Outbox, Output, Refusal};
+use crate::membership::allowance;
+use crate::model::admission::NotAdmitted;
+use crate::model::calls::{OwnCall, PeerCall};
+use crate::model::error::StoreFault;
+use crate::model::horizon::Horizon;
+use crate::model::ids::NodeId;
+use crate::model::time::Now;
 use crate::node::{Node, Purpose};
-use crate::reconciliation::{BUSY, items_of, sketches_of};
-use crate::snapshot::page_of;
-use crate::store::{Store, StoreFault};
-use crate::time::Now;
+use crate::store::Store;
+use crate::sync::reconciliation::{BUSY, items_of, sketches_of};
+use crate::sync::snapshot::page_of;
 use crate::wire::{
     Answer, Digest, Envelope, HoldsAnswer, Keeps, MemberList, MembersRequest, PartitionsAnswer, Probed, Request, Taken, VERSION,
 };

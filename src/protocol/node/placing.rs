@@ -4,20 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{ContentHash, NodeId};
 use crate::io::{Outbox, Persist};
-use crate::item::RecordKey;
+use crate::model::error::StoreFault;
+use crate::model::ids::{ContentHash, NodeId};
+use crate::model::item::RecordKey;
+use crate::model::keeping::KeepingChange;
+use crate::model::layout::{Contribution, Layout, NetworkSettings, NoPlace, PlacementConfig, PlacementStatus};
+use crate::model::owner::OwnerId;
+use crate::model::rendezvous::{Ranking, Site};
+use crate::model::time::{Instant, Now};
+use crate::model::version::VersionId;
 use crate::node::counting::Census;
 use crate::node::letting_go::LettingGo;
 use crate::node::{After, Node};
-use crate::owner::OwnerId;
 use crate::placement::agenda::Agenda;
-use crate::placement::keeping::KeepingChange;
-use crate::placement::layout::{Layout, NetworkSettings, PlacementConfig, PlacementStatus};
-use crate::placement::{Contribution, NoPlace, Ranking, Site};
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::{Instant, Now};
-use crate::version::VersionId;
+use crate::store::{Missing, Store};
 
 /// So many nodes behind the keepers are likely holders too: they were keepers before others joined.
 const FORMER: usize = 2;
@@ -41,7 +42,7 @@ pub(super) struct Placing {
     pub(super) needs_relief: bool,
     pub(super) agenda: Agenda,
     /// One for each client that waits, and under `None` that of the review under way.
-    pub(super) censuses: BTreeMap<Option<crate::io::ClientCall>, Census>,
+    pub(super) censuses: BTreeMap<Option<crate::model::calls::ClientCall>, Census>,
     pub(super) letting_go: LettingGo,
     pub(super) next_survey: Instant,
     pub(super) next_review: Instant,

@@ -1,14 +1,15 @@
 //! Members that do not answer: probes, suspicions, deaths, and probes on behalf of other nodes.
 
-use crate::ids::NodeId;
-use crate::io::{Event, Outbox, Output, PeerCall, Target};
-use crate::member::{MemberState, Suspicion};
+use crate::io::{Event, Outbox, Output};
 use crate::membership::Doubt;
 use crate::membership::health::LATE;
 use crate::membership::probing::{Due, HELPERS, PROBE_TIMEOUT};
+use crate::model::calls::{PeerCall, Target};
+use crate::model::ids::NodeId;
+use crate::model::member::{MemberState, Suspicion};
+use crate::model::time::{Instant, Now};
 use crate::node::{Node, Purpose};
 use crate::store::Store;
-use crate::time::{Instant, Now};
 use crate::wire::{Answer, Probe, Probed, Request, Rumors};
 
 /// Most probes under way on behalf of other nodes. Beyond that, this node answers at once that it does not reach the

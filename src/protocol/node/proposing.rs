@@ -12,18 +12,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::time::Duration;
 
-use crate::conditional::{ConditionalWrite, Decision, Subject};
+use crate::cas::write::ConditionalWrite;
 use crate::history::message::{MAX_BODY, MessageId};
-use crate::ids::{BlobId, ContentHash, NodeId};
-use crate::io::{Change, ClientCall, Outbox, Output, Reply, Token, Write, WriteFault, Written};
-use crate::member::MemberState;
+use crate::io::{Outbox, Output, Reply, Write, WriteFault, Written};
+use crate::model::calls::{ClientCall, Token};
+use crate::model::condition::{Change, Decision, Subject};
+use crate::model::error::StoreFault;
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::member::MemberState;
+use crate::model::stamp::Stamp;
+use crate::model::time::{Instant, Now};
+use crate::model::version::VersionId;
 use crate::node::commands::new_content;
 use crate::node::deciding::is_within_reach;
 use crate::node::{Copying, Node};
-use crate::stamp::Stamp;
-use crate::store::{Store, StoreFault};
-use crate::time::{Instant, Now};
-use crate::version::VersionId;
+use crate::store::Store;
 
 /// How long a client waits at most. A new coordinator needs up to two seconds, a start up to three.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 
-use crate::ids::{ContentHash, NodeId};
 use crate::io::{Outbox, Persist};
+use crate::model::error::StoreFault;
+use crate::model::ids::{ContentHash, NodeId};
+use crate::model::keeping::KeepingChange;
+use crate::model::rendezvous::{Ranking, Site};
+use crate::model::time::Now;
 use crate::node::counting::Census;
 use crate::node::{After, Node};
-use crate::placement::keeping::KeepingChange;
-use crate::placement::{Ranking, Site};
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::Now;
-use crate::transfer::MAX_WANTS;
+use crate::placement::transfer::MAX_WANTS;
+use crate::store::{Missing, Store};
 use crate::wire::MAX_COUNTED;
 
 /// The least time between two reviews. A guess: they take at most a quarter of the core's time.

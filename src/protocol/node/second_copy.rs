@@ -11,14 +11,16 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 
-use crate::ids::{BlobId, NodeId};
-use crate::io::{ClientCall, Outbox, Output, Reply};
+use crate::io::{Outbox, Output, Reply};
+use crate::model::calls::ClientCall;
+use crate::model::error::StoreFault;
+use crate::model::ids::{BlobId, NodeId};
+use crate::model::rendezvous::Ranking;
+use crate::model::time::{Instant, Now};
+use crate::model::version::VersionId;
 use crate::node::Node;
-use crate::placement::Ranking;
-use crate::receipts::{MAX_WAITING, PATIENCE};
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::{Instant, Now};
-use crate::version::VersionId;
+use crate::placement::receipts::{MAX_WAITING, PATIENCE};
+use crate::store::{Missing, Store};
 use crate::wire::Receipt;
 
 /// The timeout for an empty payload. It is longer than it usually takes to declare a silent peer dead.

@@ -5,18 +5,20 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::{BlobId, NodeId};
-use crate::io::{ClientCall, Outbox, Output, PeerCall};
-use crate::item::RecordKey;
+use crate::io::{Outbox, Output};
+use crate::model::calls::{ClientCall, PeerCall};
+use crate::model::error::StoreFault;
+use crate::model::ids::{BlobId, NodeId};
+use crate::model::item::RecordKey;
+use crate::model::record::{Record, record_size};
+use crate::model::time::{Instant, Now};
 use crate::node::merging::Via;
 use crate::node::{Node, Purpose};
 use crate::planted::{Bug, is_planted};
-use crate::reconciliation::BUSY;
-use crate::record::Record;
-use crate::store::{Store, StoreFault};
-use crate::time::{Instant, Now};
-use crate::visibility::PATIENCE;
-use crate::wire::{Answer, MAX_RECORDS, RECORDS_BUDGET, RecordEntry, Request, Show, Taken, record_size};
+use crate::store::Store;
+use crate::sync::reconciliation::BUSY;
+use crate::sync::visibility::PATIENCE;
+use crate::wire::{Answer, MAX_RECORDS, RECORDS_BUDGET, RecordEntry, Request, Show, Taken};
 
 /// Most members to which a node shows a record.
 const MAX_MEMBERS: usize = 32;

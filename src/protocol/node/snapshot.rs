@@ -1,14 +1,16 @@
 //! Snapshots that this node takes.
 
-use crate::ids::NodeId;
-use crate::io::{CallFault, Misbehaviour, Outbox, Target};
+use crate::io::{CallFault, Misbehaviour, Outbox};
+use crate::model::calls::Target;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::summary::Root;
+use crate::model::time::Now;
 use crate::node::merging::Via;
 use crate::node::{MAX_RECONCILED_AT_ONCE, Node, Purpose};
-use crate::records::MAX_PENDING;
-use crate::snapshot::{MAX_SOURCES, Question, may_take};
-use crate::store::{Store, StoreFault};
-use crate::summary::Root;
-use crate::time::Now;
+use crate::store::Store;
+use crate::sync::records::MAX_PENDING;
+use crate::sync::snapshot::{MAX_SOURCES, Question, may_take};
 use crate::wire::{Answer, SNAPSHOT_PAGE, SnapshotAnswer, SnapshotRequest};
 
 /// How much of the overlay the pages of a snapshot may fill. The rest is left to clients' writes and to rumors.

@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::ids::NodeId;
-use crate::io::{CallFault, Event, Outbox, Output, OwnCall, Target};
-use crate::item::RecordKey;
-use crate::member::Member;
+use crate::io::{CallFault, Event, Outbox, Output};
+use crate::model::calls::{OwnCall, Target};
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::item::RecordKey;
+use crate::model::member::Member;
+use crate::model::time::Now;
 use crate::node::{EXCHANGE_INTERVAL, Node, Purpose, tell_no_holder};
+use crate::placement::transfer::Choice;
 use crate::planted::{Bug, is_planted};
-use crate::reconciliation::fill;
-use crate::spread::FAN_OUT;
-use crate::store::{Missing, Store, StoreFault};
-use crate::time::Now;
-use crate::transfer::Choice;
+use crate::store::{Missing, Store};
+use crate::sync::reconciliation::fill;
+use crate::sync::spread::FAN_OUT;
 use crate::wire::{Join, MAX_RECEIPTS, Receipt, Receipts, Request, Rumors};
 
 /// How often the store is asked for payloads that are still missing.
@@ -211,7 +213,8 @@ impl<S: Store> Node<S> {
     /// The origin of a live version that names the payload; `None` if none names it any more.
     pub(super) fn names(&self, missing: &Missing) -> Result<Option<NodeId>, StoreFault> {
         let record = self.records.record(missing.key)?;
-        let naming = |version: &&crate::Version| version.content.payload().is_some_and(|payload| payload.hash == missing.hash);
+        let naming =
+            |version: &&crate::model::version::Version| version.content.payload().is_some_and(|payload| payload.hash == missing.hash);
         Ok(record.versions().iter().find(naming).map(|version| version.origin))
     }
 

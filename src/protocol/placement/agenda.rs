@@ -10,9 +10,9 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
-use crate::ids::ContentHash;
-use crate::membership::schedule::Schedule;
-use crate::time::Instant;
+use crate::model::ids::ContentHash;
+use crate::model::schedule::Schedule;
+use crate::model::time::Instant;
 
 /// Most payloads listed: some megabytes.
 const MAX_LISTED: usize = 16_384;

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::io::{CallFault, Outbox, OwnCall, PeerCall, Persist, Status, Target};
-use gossip_cdn_protocol::member::Suspicion;
-use gossip_cdn_protocol::memory::MemoryStore;
+use gossip_cdn_protocol::io::{CallFault, Outbox, Persist, Status};
+use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall, Target};
+use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::node::{Config, Identity};
+use gossip_cdn_protocol::store::memory::MemoryStore;
 use gossip_cdn_protocol::wire::{Answer, Compared, Envelope, MemberList, Probe, Probed, Request, Rumors, Taken};
 use gossip_cdn_protocol::{Input, Instant, Member, MemberState, Node, NodeId, Now, Output, PublicKey};
 

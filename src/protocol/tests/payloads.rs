@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::io::{Fetch, FetchFault, Outbox};
-use gossip_cdn_protocol::item::{Item, KeyHash, RecordKey};
+use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{

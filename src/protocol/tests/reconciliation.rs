@@ -5,11 +5,12 @@
 
 use std::collections::VecDeque;
 
-use gossip_cdn_protocol::io::{Counters, Outbox, OwnCall, PeerCall, Refusal};
-use gossip_cdn_protocol::item::ItemHasher;
-use gossip_cdn_protocol::memory::MemoryStore;
+use gossip_cdn_protocol::io::{Counters, Outbox, Refusal};
+use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall};
+use gossip_cdn_protocol::model::item::ItemHasher;
+use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::node::{Config, Identity};
-use gossip_cdn_protocol::summary::Root;
+use gossip_cdn_protocol::store::memory::MemoryStore;
 use gossip_cdn_protocol::wire::{Answer, Digest, Envelope, Kind, RecordEntry, Request, Rumors};
 use gossip_cdn_protocol::{
     BlobId, Content, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, PublicKey, Record, Stamp, VectorClock, Version,

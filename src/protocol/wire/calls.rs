@@ -13,8 +13,8 @@ use super::{
     RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
 use crate::history::talk::{HistoryAnswer, HistoryCall};
-use crate::horizon::Horizon;
-use crate::placement::layout::Layout;
+use crate::model::horizon::Horizon;
+use crate::model::layout::Layout;
 
 macro_rules! calls {
     (

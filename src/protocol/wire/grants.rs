@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BadBody, Rules, at_most};
-use crate::grant::ledger::{LedgerEntry, MAX_COUNTING, MAX_KEPT, MAX_NAME};
-use crate::horizon::Horizon;
+use crate::model::grant::ledger::{LedgerEntry, MAX_COUNTING, MAX_KEPT, MAX_NAME};
+use crate::model::horizon::Horizon;
 
 /// In a request, the sender's ledger. In an answer, the entries that the caller did not have as they are now.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

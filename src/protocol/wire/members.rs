@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{BadBody, MAX_MEMBERS, Rules, at_most};
-use crate::horizon::Horizon;
-use crate::ids::NodeId;
-use crate::member::{BadMember, Member, is_base_url};
-use crate::summary::Root;
+use crate::model::horizon::Horizon;
+use crate::model::ids::NodeId;
+use crate::model::member::{BadMember, Member, is_base_url};
+use crate::model::summary::Root;
 
 /// Opens an exchange of members. The receiver merges the claims and answers with a [`MemberList`] of the same extent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

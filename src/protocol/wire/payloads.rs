@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BadBody, MAX_RECEIPTS, Rules, at_most};
-use crate::horizon::Horizon;
-use crate::ids::{BlobId, ContentHash};
-use crate::version::VersionId;
+use crate::model::horizon::Horizon;
+use crate::model::ids::{BlobId, ContentHash};
+use crate::model::version::VersionId;
 
 /// A version of a blob, as receipts name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub struct HoldsAnswer {
 pub struct PayloadRequest {
     /// The payload.
     pub hash: ContentHash,
-    /// Where to begin, in bytes: a multiple of [`crate::parts::GROUP`].
+    /// Where to begin, in bytes: a multiple of [`crate::placement::parts::GROUP`].
     pub offset: u64,
     /// Where to end: a multiple of it too, or the end of the payload.
     pub end: u64,
@@ -52,7 +52,7 @@ pub struct PayloadRequest {
 /// big-endian; all ones if the holder lacks the payload), then the bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadsRequest {
-    /// The payloads, at most [`crate::transfer::MAX_BATCH`].
+    /// The payloads, at most [`crate::placement::transfer::MAX_BATCH`].
     pub hashes: Vec<ContentHash>,
 }
 

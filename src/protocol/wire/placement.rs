@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{BadBody, MAX_MEMBERS, Rules, at_most};
-use crate::horizon::Horizon;
-use crate::ids::ContentHash;
-use crate::placement::keeping::Names;
-use crate::placement::layout::{Layout, MAX_ZONE};
+use crate::model::horizon::Horizon;
+use crate::model::ids::ContentHash;
+use crate::model::keeping::Names;
+use crate::model::layout::{Layout, MAX_ZONE};
 
 /// Most payloads in one question.
 pub const MAX_COUNTED: usize = 256;

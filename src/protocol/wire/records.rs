@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{BadBody, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most, packed, validate_entries};
 use crate::history::talk::Head;
-use crate::horizon::Horizon;
-use crate::item::{Item, KeyHash};
-use crate::sketch::{Cell, MAX_CELLS};
-use crate::summary::{PARTITIONS, Root};
+use crate::model::horizon::Horizon;
+use crate::model::item::{Item, KeyHash};
+use crate::model::sketch::{Cell, MAX_CELLS};
+use crate::model::summary::{PARTITIONS, Root};
 
 /// The digest that opens an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

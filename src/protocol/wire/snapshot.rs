@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BadBody, RecordEntry, Rules, SNAPSHOT_PAGE, validate_entries};
-use crate::horizon::Horizon;
-use crate::ids::BlobId;
+use crate::model::horizon::Horizon;
+use crate::model::ids::BlobId;
 
 /// Asks for the records of some partitions, in the order of their keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

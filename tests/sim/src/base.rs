@@ -4,7 +4,7 @@
 //! Each takes 24 bytes of memory, shared by all disks that are built on it. They are tombstones, so no payload belongs
 //! to them.
 
-use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
+use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
 use gossip_cdn_protocol::{BlobId, Content, NodeId, Record, Stamp, VectorClock, Version};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

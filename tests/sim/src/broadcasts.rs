@@ -17,7 +17,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
 use gossip_cdn_protocol::history::talk::{Ask, HistoryAnswer, HistoryCall, Piece};
-use gossip_cdn_protocol::io::ClientCall;
+use gossip_cdn_protocol::model::calls::ClientCall;
 
 /// Rounds that it takes to get a page of missing messages.
 const PAGE_ROUNDS: u64 = 3;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_cdn_protocol::conditional::Condition;
-use gossip_cdn_protocol::io::{Change, Write};
-use gossip_cdn_protocol::object::Object;
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::io::Write;
+use gossip_cdn_protocol::model::condition::{Change, Condition};
+use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, ContentHash, Payload, Record, Sha256Digest, VersionId};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;

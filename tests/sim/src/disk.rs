@@ -19,14 +19,15 @@ use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use gossip_cdn_protocol::conditional::{Decision, Subject};
-use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::history::memory::MemoryHistory;
 use gossip_cdn_protocol::history::message::Message;
-use gossip_cdn_protocol::io::{RecordChange, TransferId};
-use gossip_cdn_protocol::item::{Item, RecordKey, StateHash};
-use gossip_cdn_protocol::placement::layout::Layout;
+use gossip_cdn_protocol::io::RecordChange;
+use gossip_cdn_protocol::model::calls::TransferId;
+use gossip_cdn_protocol::model::condition::{Decision, Subject};
+use gossip_cdn_protocol::model::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
+use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId};
 
@@ -517,7 +518,7 @@ impl Disk {
     }
 
     /// The first persist in the queue, if there is one.
-    pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::io::Token> {
+    pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::model::calls::Token> {
         self.queue.iter().find_map(|queued| match queued {
             Queued::File { .. } | Queued::Row { .. } | Queued::Unlink(_) => None,
             Queued::Persist(persist) => Some(persist.token),

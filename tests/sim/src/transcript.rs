@@ -6,7 +6,7 @@ use std::fmt::{self, Write};
 use gossip_cdn_protocol::history::message::{Channel, MessageId};
 use gossip_cdn_protocol::history::ordered::{Step, Vote};
 use gossip_cdn_protocol::history::talk::{Ask, HistoryAnswer};
-use gossip_cdn_protocol::member::Suspicion;
+use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::wire::{Answer, RecordEntry, Request};
 use gossip_cdn_protocol::{BlobId, ContentHash, Event, Member, NodeId, Record, Version, VersionId};
 

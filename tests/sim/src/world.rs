@@ -30,10 +30,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use gossip_cdn_protocol::admission::Invitation;
-use gossip_cdn_protocol::grant::ledger::Ledger;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
-use gossip_cdn_protocol::io::{ClientCall, Counters, MemberView, Reply};
+use gossip_cdn_protocol::io::{Counters, MemberView, Reply};
+use gossip_cdn_protocol::model::admission::Invitation;
+use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::{Command, Input, Member, Node, NodeId, planted};
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;

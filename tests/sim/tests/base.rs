@@ -1,7 +1,7 @@
 //! Records that are computed from their numbers.
 
-use gossip_cdn_protocol::horizon::Horizon;
-use gossip_cdn_protocol::item::{ItemHasher, KeyHash, RecordKey};
+use gossip_cdn_protocol::model::horizon::Horizon;
+use gossip_cdn_protocol::model::item::{ItemHasher, KeyHash, RecordKey};
 use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_sim::base::Base;
 

@@ -3,7 +3,7 @@
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
 use gossip_cdn_protocol::history::talk::{Ask, HistoryAnswer, HistoryCall, Letter, Piece, Update};
-use gossip_cdn_protocol::io::ClientCall;
+use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_sim::broadcasts::Broadcasts;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::admission::{OwnerKey, Scope};
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Reply, Standing, Written};
+use gossip_cdn_protocol::model::admission::{OwnerKey, Scope};
 use gossip_cdn_protocol::{Command, MemberState};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};

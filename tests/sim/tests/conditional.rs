@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::Command;
-use gossip_cdn_protocol::io::{ClientCall, Reply, WriteFault, Written};
+use gossip_cdn_protocol::io::{Reply, WriteFault, Written};
+use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World, key};
 

@@ -1,8 +1,8 @@
 //! The ledger of grants reaches every node of its owner, and no other node.
 
-use gossip_cdn_protocol::grant::ledger::{Ledger, LedgerChange, LedgerEntry, PairSecret};
-use gossip_cdn_protocol::grant::{Grant, GrantId, Invalid};
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerChange, LedgerEntry, PairSecret};
+use gossip_cdn_protocol::model::grant::{Grant, GrantId, Invalid};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Command, Reply, WallTime};
 use gossip_cdn_sim::World;
 use gossip_cdn_sim::world::Unsynced;

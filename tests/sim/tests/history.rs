@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::history::disk::Place;
 use gossip_cdn_protocol::history::message::Channel;
-use gossip_cdn_protocol::io::{ClientCall, Command, Reply, Said, SayFault, Standing};
+use gossip_cdn_protocol::io::{Command, Reply, Said, SayFault, Standing};
+use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_sim::world::{Again, Unsynced};
 use gossip_cdn_sim::{Latency, Model, World};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Reply, Standing};
-use gossip_cdn_protocol::record::MAX_VERSIONS;
+use gossip_cdn_protocol::model::record::MAX_VERSIONS;
 use gossip_cdn_protocol::wire::{Request, SnapshotRequest};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};

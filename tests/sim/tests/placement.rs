@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault};
+use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutFault};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};

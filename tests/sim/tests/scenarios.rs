@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::history::message::{Body, Channel};
-use gossip_cdn_protocol::io::{ClientCall, Counters, ForgetFault, Reply, Said, Say, Standing, WriteFault, Written};
+use gossip_cdn_protocol::io::{Counters, ForgetFault, Reply, Said, Say, Standing, WriteFault, Written};
+use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::{BlobId, Command, Content, MemberState, Record};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};

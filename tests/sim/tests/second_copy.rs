@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{ClientCall, Reply};
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::io::Reply;
+use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::{Message, MessageId};
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 
 /// Most messages that wait. A guess: how many arrive out of order in the time of a few disk writes.
 const MOST: usize = 256;

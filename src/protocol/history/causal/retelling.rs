@@ -2,7 +2,7 @@
 
 use super::{Causal, CausalEffect, LOOKING, MAX_TOLD, PendingMessage, TOLD_BUDGET, Tell, Whom};
 use crate::history::message::{Message, MessageId};
-use crate::time::Instant;
+use crate::model::time::Instant;
 
 impl Causal {
     /// When to call [`Self::on_deadline`]: never while nothing is pending.

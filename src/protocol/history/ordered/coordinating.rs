@@ -7,9 +7,9 @@ use super::{
     Ready, Step, Vote,
 };
 use crate::history::transaction::Signal;
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
-use crate::time::Instant;
 
 /// What a coordinator waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::{MAX_WAITING, SILENCE};
 use crate::history::message::{Message, MessageId};
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 /// A message is forgotten if no node hands it over for this long. A node that wants it ordered hands it over every
 /// [`SILENCE`].

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::epoch::Epoch;
 use crate::history::message::Message;
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 
 /// The coordinator that proposes, and the round of its attempt. A greater ballot takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

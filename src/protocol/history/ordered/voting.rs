@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{ALONE, Accepted, AfterOrdered, Ballot, Batch, HistoryChange, MAX_AHEAD, Ordered, OrderedEffect, PARTICIPATION, Step, Vote};
 use crate::history::transaction::Signal;
-use crate::ids::NodeId;
-use crate::io::PeerCall;
+use crate::model::calls::PeerCall;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
-use crate::time::Instant;
 
 impl Ordered {
     /// Handles a coordinator's step.

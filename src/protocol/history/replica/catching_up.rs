@@ -6,8 +6,8 @@ use super::{ASKED_BESIDE, Asked, Effect, LATELY, MAX_UNDER_WAY, Replica, World};
 use crate::history::asking::{HistoryQuestion, lacks};
 use crate::history::talk::{Ask, Head, Known};
 use crate::history::transaction::Signal;
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 impl Replica {
     /// An exchange showed that another node's fingerprint differs. `head` is that node's history.

@@ -14,7 +14,7 @@ use crate::history::chain::{Fork, Link};
 use crate::history::disk::HistoryStore;
 use crate::history::ordered::{Ballot, Batch};
 use crate::history::talk::Ask;
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 
 /// Most nodes whose forks are remembered. A guess: one is enough to alarm an operator.
 const MAX_FORKS: usize = 16;

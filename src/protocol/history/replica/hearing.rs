@@ -9,10 +9,10 @@ use crate::history::ordered::{Step, Vote};
 use crate::history::sending;
 use crate::history::talk::{Ask, HistoryAnswer, HistoryCall, Letter, Piece};
 use crate::history::transaction::{Line, Signal};
-use crate::ids::NodeId;
-use crate::io::PeerCall;
+use crate::model::calls::PeerCall;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
-use crate::store::StoreFault;
 
 /// When this node has this many origins and pending messages together, it takes no causal messages of new origins that
 /// it has not met. All origins are in what nodes compare, and their newest messages are in the next frontier. Invented

@@ -16,8 +16,8 @@ use super::{Effect, FAN_OUT, Replica, Then, World};
 use crate::history::disk::{Founding, HistoryChange, Owner};
 use crate::history::message::{Channel, Frontier, Message, MessageId};
 use crate::history::talk::Head;
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 impl Replica {
     /// Founds a history, unless this node belongs to one. Returns false if it waits until then to meet more nodes that

@@ -10,7 +10,7 @@
 //!    that were sent and forgotten may be ordered between the two, or not at all.
 
 use crate::history::message::{Channel, MessageId};
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
 /// Most messages that others may know before the disk has them. A guess: what a few hundred clients send in the time of
@@ -81,7 +81,7 @@ impl MessageNames {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::node;
+    use crate::model::record::tests::node;
 
     #[test]
     fn no_name_that_others_may_know_is_given_again() {

@@ -9,8 +9,8 @@ use super::Replica;
 use crate::history::causal::Tell;
 use crate::history::message::Message;
 use crate::history::talk::{Ask, HistoryAnswer, Known, Letter};
-use crate::horizon::MODEST;
-use crate::ids::NodeId;
+use crate::model::horizon::MODEST;
+use crate::model::ids::NodeId;
 
 /// Most messages of one guest that wait here. Its nodes hand further ones over again a second later.
 const MAX_WAITING: usize = 64;

@@ -8,8 +8,8 @@ use crate::history::disk::HistoryChange;
 use crate::history::message::MessageId;
 use crate::history::ordered::{self, Batch, Ordered, Ready};
 use crate::history::talk::{Ask, HistoryAnswer};
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 
 impl Replica {
     pub(super) fn tell(&mut self, node: NodeId, tell: Tell) {

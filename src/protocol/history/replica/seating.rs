@@ -5,7 +5,7 @@ use rand::RngExt;
 use super::{Asked, Effect, Replica, Then, World};
 use crate::history::seats::{ASKING, LOOKING, SEEKING};
 use crate::history::talk::{Ask, Holdings};
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
 impl Replica {

@@ -20,14 +20,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Effect, Replica, Then, World};
 use crate::history::causal::Causal;
+use crate::history::conflict::Conflict;
 use crate::history::disk::{HistoryChange, Last, Owner, Remembered};
 use crate::history::message::{Body, Channel, Message, MessageId};
 use crate::history::ordered;
 use crate::history::talk::{HistoryAnswer, HistoryCall, Part, Traces};
-use crate::identity::Conflict;
-use crate::ids::NodeId;
+use crate::model::ids::NodeId;
+use crate::model::time::WallTime;
 use crate::planted::{Bug, is_planted};
-use crate::time::WallTime;
 
 /// The ids under which messages are a node's own. If the disk does not know the node's key, this is the first life
 /// under that key, and the stored messages were sent under the key before it.

@@ -14,8 +14,8 @@ use crate::history::causal::{MAX_PENDING, MAX_TOLD, Tell};
 use crate::history::epoch::MAX_VOTERS;
 use crate::history::message::{BadMessage, Channel, MAX_ORIGINS, Message, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch, Entry, MAX_AHEAD, MAX_BATCH, Step, Vote};
-use crate::horizon::Horizon;
-use crate::ids::NodeId;
+use crate::model::horizon::Horizon;
+use crate::model::ids::NodeId;
 
 /// A part of a call or an answer.
 #[derive(Debug, Clone, Copy)]
@@ -182,7 +182,7 @@ fn each_of_batch<E>(slot: u64, batch: &Batch, see: See<'_, E>) -> Result<(), E> 
 mod tests {
     use super::*;
     use crate::history::message::tests::message;
-    use crate::time::WallTime;
+    use crate::model::time::WallTime;
 
     const NOW: WallTime = WallTime(1_800_000_000_000);
 

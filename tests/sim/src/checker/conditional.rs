@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::conditional::ConditionalWrite;
+use gossip_cdn_protocol::cas::write::ConditionalWrite;
 use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::io::{Change, Write, WriteFault, Written};
+use gossip_cdn_protocol::io::{Write, WriteFault, Written};
+use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Record, Stamp, Version, VersionId};
 
 use super::{Checker, Made};

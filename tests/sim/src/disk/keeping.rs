@@ -1,7 +1,7 @@
-//! Kept copies and cache on the simulated disk, by the rules of [`gossip_cdn_protocol::placement::keeping`].
+//! Kept copies and cache on the simulated disk, by the rules of [`gossip_cdn_protocol::model::keeping`].
 
-use gossip_cdn_protocol::item::RecordKey;
-use gossip_cdn_protocol::placement::keeping::{KeepingChange, Names, Space};
+use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::model::keeping::{KeepingChange, Names, Space};
 use gossip_cdn_protocol::{ContentHash, Persist, Version};
 
 use super::{Disk, Platter, Queued};

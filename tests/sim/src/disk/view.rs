@@ -4,17 +4,16 @@ use std::cell::RefCell;
 use std::ops::Bound;
 use std::rc::Rc;
 
-use gossip_cdn_protocol::conditional::{Decision, Subject};
-use gossip_cdn_protocol::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
-use gossip_cdn_protocol::item::{Item, KeyHash, RecordKey};
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names, Space};
-use gossip_cdn_protocol::placement::layout::Layout;
-use gossip_cdn_protocol::records::first_key;
+use gossip_cdn_protocol::model::condition::{Decision, Subject};
+use gossip_cdn_protocol::model::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
+use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::model::layout::Layout;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{ContentHash, Record, Store, StoreFault};
 

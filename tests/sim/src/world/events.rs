@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{CallFault, Fetch, OwnCall, TransferId};
+use gossip_cdn_protocol::io::{CallFault, Fetch};
+use gossip_cdn_protocol::model::calls::{OwnCall, TransferId};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Request};
 use gossip_cdn_protocol::{ContentHash, Input};
 

@@ -1,7 +1,7 @@
 //! Disks that are copied, or put back to an earlier state, and the keys that nodes take then.
 
-use gossip_cdn_protocol::identity::Conflict;
-use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::history::conflict::Conflict;
+use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::{Node, NodeId};
 use rand::RngExt;
 

@@ -7,17 +7,18 @@
 //! 3. It also makes versions that do count, of **wild** blobs: its own and common ones. It gives each victim other ones
 //!    under the same names. The checker does not follow them, but honest hosts must end with the same.
 
-use gossip_cdn_protocol::admission::{Credentials, Enrolment, OwnerKey, Scope};
-use gossip_cdn_protocol::conditional::{ConditionalWrite, MEDIA_TYPE};
+use gossip_cdn_protocol::cas::write::ConditionalWrite;
 use gossip_cdn_protocol::history::causal::Tell;
-use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
+use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, INTERNAL_MEDIA_TYPE, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{self, Ballot, Batch, Step};
 use gossip_cdn_protocol::history::talk::{Ask, HistoryCall, Known, Letter};
-use gossip_cdn_protocol::member::Suspicion;
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope};
+use gossip_cdn_protocol::model::condition::Change;
+use gossip_cdn_protocol::model::member::Suspicion;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Envelope, MembersRequest, Receipt, Receipts, RecordEntry, Request, Rumors, VERSION};
-use gossip_cdn_protocol::{BlobId, Content, Member, MemberState, NodeId, Payload, Record, Stamp, VectorClock, Version, WallTime, io};
+use gossip_cdn_protocol::{BlobId, Content, Member, MemberState, NodeId, Payload, Record, Stamp, VectorClock, Version, WallTime};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -87,8 +88,8 @@ impl Forger {
         clock.include(origin, stamp);
         let seed = rng.random_range(0..150);
         let content = match Wish::put(None, seed, size_of(seed)).write.change {
-            io::Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
-            io::Change::Put(_) | io::Change::Delete | io::Change::Restore(_) => Content::Tombstone,
+            Change::Put(payload) if rng.random() => Content::Payload(Payload { size: rng.random_range(0..100), ..payload }),
+            Change::Put(_) | Change::Delete | Change::Restore(_) => Content::Tombstone,
         };
         let mut version = Version { stamp, origin, content, clock, more: Default::default() };
         self.credentials.sign_version(blob, &mut version);
@@ -220,7 +221,8 @@ impl World {
         }
         let (replica, origin) = (self.hosts[victim].core.as_ref()?.history(), forger.puppet.id);
         let id = (1..).map(|sequence| MessageId { origin, channel: Channel::Ordered, sequence }).find(|id| !replica.is_delivered(*id))?;
-        let message = Message { id, frontier: Frontier::default(), media_type: MEDIA_TYPE.into(), body: write.body(), sent: WallTime(1) };
+        let message =
+            Message { id, frontier: Frontier::default(), media_type: INTERNAL_MEDIA_TYPE.into(), body: write.body(), sent: WallTime(1) };
         self.chronicle.on_internal(origin, &message.body);
         Some(Request::History(Box::new(HistoryCall { history: replica.founding()?.id, ask: Ask::HandOver(vec![message]) })))
     }

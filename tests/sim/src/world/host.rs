@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use gossip_cdn_protocol::admission::{Credentials, Enrolment, Invitation};
-use gossip_cdn_protocol::io::{ClientCall, Counters, FetchFault, OwnCall, PeerCall, TransferId};
-use gossip_cdn_protocol::item::RecordKey;
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::signing::SecretKey;
-use gossip_cdn_protocol::transfer::Lane;
+use gossip_cdn_protocol::io::{Counters, FetchFault};
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, Invitation};
+use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, TransferId};
+use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::signing::SecretKey;
+use gossip_cdn_protocol::placement::transfer::Lane;
 use gossip_cdn_protocol::wire::{Kind, SnapshotRequest};
 use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, Node, NodeId, Now, Record, WallTime};
 use rand::rngs::ChaCha8Rng;

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{ClientCall, Reply, WriteFault};
+use gossip_cdn_protocol::io::{Reply, WriteFault};
+use gossip_cdn_protocol::model::calls::ClientCall;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 

@@ -7,10 +7,10 @@
 //!    and histories are alike, and all nodes believe each other alive.
 
 use gossip_cdn_protocol::history::talk::{HistoryAnswer, Known};
-use gossip_cdn_protocol::item::Item;
-use gossip_cdn_protocol::member::Suspicion;
-use gossip_cdn_protocol::sketch::Cell;
-use gossip_cdn_protocol::summary::Root;
+use gossip_cdn_protocol::model::item::Item;
+use gossip_cdn_protocol::model::member::Suspicion;
+use gossip_cdn_protocol::model::sketch::Cell;
+use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::{Answer, MAX_FRESH_MEMBERS, Request};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, PublicKey};
 use rand::{Rng, RngExt};

@@ -9,8 +9,8 @@
 //! 3. counts at most one copy for all nodes of the hostile guest, and fetches from them as from one peer;
 //! 4. answers none of them once it knows that the guest is expelled.
 
-use gossip_cdn_protocol::admission::{Enrolment, OwnerKey, Scope};
-use gossip_cdn_protocol::owner::{Guest, OwnerId};
+use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
+use gossip_cdn_protocol::model::owner::{Guest, OwnerId};
 use gossip_cdn_protocol::{Command, Member, MemberState, NodeId, WallTime};
 use rand::RngExt;
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_protocol::io::{CallFault, Change, OwnCall, PeerCall, Refusal, Reply, Target};
-use gossip_cdn_protocol::io::{Event as Noted, Misbehaviour, Written};
-use gossip_cdn_protocol::item::RecordKey;
-use gossip_cdn_protocol::transfer::Lane;
+use gossip_cdn_protocol::io::{CallFault, Event as Noted, Misbehaviour, Refusal, Reply, Written};
+use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall, Target};
+use gossip_cdn_protocol::model::condition::Change;
+use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::placement::transfer::Lane;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, Request, SnapshotAnswer, SnapshotRequest};
 use gossip_cdn_protocol::{BlobId, Command, Content, Input, Output, Persist};
 use rand::RngExt;
@@ -112,7 +113,7 @@ impl World {
         }
     }
 
-    pub(super) fn ask_for_write(&mut self, number: usize, wish: Wish) -> Option<gossip_cdn_protocol::io::ClientCall> {
+    pub(super) fn ask_for_write(&mut self, number: usize, wish: Wish) -> Option<gossip_cdn_protocol::model::calls::ClientCall> {
         let core = self.hosts.get(number)?.core.as_ref()?;
         let before = wish.write.blob.map(|blob| core.records().record(core.records().key(blob)));
         let before = before.and_then(Result::ok).unwrap_or_default();
@@ -158,7 +159,7 @@ impl World {
         Some(call)
     }
 
-    fn on_reply(&mut self, number: usize, call: gossip_cdn_protocol::io::ClientCall, reply: Reply) {
+    fn on_reply(&mut self, number: usize, call: gossip_cdn_protocol::model::calls::ClientCall, reply: Reply) {
         if let Some(pinned) = self.hosts[number].clients.remove(&call) {
             pinned.into_iter().for_each(|hash| self.hosts[number].disk.unpin(hash));
             self.sync(number);

@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 
-use gossip_cdn_protocol::io::PeerCall;
-use gossip_cdn_protocol::item::RecordKey;
-use gossip_cdn_protocol::placement::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig};
+use gossip_cdn_protocol::model::calls::PeerCall;
+use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::model::layout::{CopyCount, Layout, LayoutChange, NetworkSettings, PlacementConfig};
 use gossip_cdn_protocol::wire::{Answer, Kind, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Store, Version};
 use rand::RngExt;

@@ -3,8 +3,9 @@
 //! If a node says that a record is visible, every member that it trusted and believed live has it on its disk.
 
 use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::io::{ClientCall, Reply, Write};
-use gossip_cdn_protocol::item::RecordKey;
+use gossip_cdn_protocol::io::{Reply, Write};
+use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::{BlobId, Command, Input, NodeId, Persist, Record};
 
 use super::World;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::ClientCall;
+use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::{Command, ContentHash, Input, Node, StoreFault};
 use rand::{Rng, RngExt};
 

@@ -1,7 +1,8 @@
 //! Carries payloads from a holder's disk to the disk of the host that fetches them.
 
-use gossip_cdn_protocol::io::{Fetch, FetchFault, TransferId};
-use gossip_cdn_protocol::transfer::{Lane, MAX_RUNNING};
+use gossip_cdn_protocol::io::{Fetch, FetchFault};
+use gossip_cdn_protocol::model::calls::TransferId;
+use gossip_cdn_protocol::placement::transfer::{Lane, MAX_RUNNING};
 use gossip_cdn_protocol::{ContentHash, Input, NodeId};
 use rand::RngExt;
 

@@ -2,11 +2,11 @@
 
 use super::super::*;
 use super::network::{Net, Parcel, founded, id, place_of};
+use crate::history::conflict::Conflict;
 use crate::history::epoch::MAX_VOTERS;
 use crate::history::memory::MemoryHistory;
 use crate::history::ordered::{Ballot, Batch, Step, Vote};
 use crate::history::talk::{Known, Part};
-use crate::identity::Conflict;
 
 #[test]
 fn what_was_told_and_is_forgotten_by_a_crash_is_delivered_under_its_name_and_no_other_message_is() {

@@ -6,8 +6,8 @@ use super::super::*;
 use crate::history::epoch::MAX_VOTERS;
 use crate::history::memory::MemoryHistory;
 use crate::history::ordered::Batch;
-use crate::horizon::tests::horizon;
-use crate::record::tests::node;
+use crate::model::horizon::tests::horizon;
+use crate::model::record::tests::node;
 
 #[derive(Debug)]
 pub(super) enum Parcel {
@@ -150,7 +150,7 @@ impl Net {
     pub(super) fn with<T>(&mut self, place: usize, act: impl FnOnce(&mut Replica, &mut World<'_>, &mut Vec<Effect>) -> T) -> Option<T> {
         let view = View { me: place, up: self.hosts.iter().map(|host| host.replica.is_some()).collect() };
         let mut rng = ChaCha8Rng::seed_from_u64(self.rng.random());
-        let now = Now { instant: self.now, wall: crate::time::WallTime(self.now.0 / 1000) };
+        let now = Now { instant: self.now, wall: crate::model::time::WallTime(self.now.0 / 1000) };
         let host = &mut self.hosts[place];
         let (replica, mut out) = (host.replica.as_mut()?, Vec::new());
         let result = act(replica, &mut World { now, rng: &mut rng, network: &view, store: &host.disk.0 }, &mut out);

@@ -15,9 +15,9 @@ use crate::history::message::Channel;
 use crate::history::message::tests::message;
 use crate::history::replica::{self, Asked, Network, Replica, World};
 use crate::history::talk::{Ask, HistoryAnswer, HistoryCall, Known, Update, UpdateMe};
-use crate::ids::NodeId;
-use crate::record::tests::node;
-use crate::time::{Instant, Now, WallTime};
+use crate::model::ids::NodeId;
+use crate::model::record::tests::node;
+use crate::model::time::{Instant, Now, WallTime};
 
 /// A node that belongs to a history founded by another.
 struct Member {

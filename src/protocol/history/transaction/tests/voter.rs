@@ -12,10 +12,10 @@ use crate::history::epoch::Epoch;
 use crate::history::message::tests::message;
 use crate::history::message::{Body, Channel, Frontier, MAX_BODY, Message};
 use crate::history::ordered::{ALONE, Ballot, Batch, Entry, LONGEST_SILENCE, Ordered, OrderedEffect, PARTICIPATION, SILENCE, Step, Vote};
-use crate::ids::NodeId;
-use crate::io::PeerCall;
-use crate::record::tests::node;
-use crate::time::Instant;
+use crate::model::calls::PeerCall;
+use crate::model::ids::NodeId;
+use crate::model::record::tests::node;
+use crate::model::time::Instant;
 use crate::wire;
 
 /// One of three voters, with a disk that writes at once.

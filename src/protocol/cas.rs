@@ -1,0 +1,3 @@
+//! Conditional writes.
+
+pub mod write;

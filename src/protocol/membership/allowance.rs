@@ -1,0 +1,53 @@
+//! How much of its time a node spends on a guest: a leaky bucket for each of them.
+//!
+//! Each piece of work has a price of some four times what it takes a core. A guest's debt shrinks with the clock, so in
+//! the long run the guest gets about a quarter of the core's time, however many nodes it has.
+//!
+//! 1. With a debt of [`PAUSED`], this node asks the guest for no more records.
+//! 2. With a debt of [`REFUSED`], it answers the guest's requests as busy.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::history::talk::Ask;
+use crate::model::owner::OwnerId;
+use crate::model::time::Instant;
+use crate::wire::{Kind, Request};
+
+/// The price of checking a signature.
+pub(crate) const SIGNATURE: Duration = Duration::from_micros(250);
+/// The price of a new claim: its signatures, and a write to the disk.
+pub(crate) const CLAIM: Duration = Duration::from_millis(5);
+/// The price of making this node refute its death, which every member then has to learn.
+pub(crate) const REFUTATION: Duration = Duration::from_secs(1);
+/// See the module.
+pub(crate) const PAUSED: Duration = Duration::from_secs(1);
+/// See the module.
+pub(crate) const REFUSED: Duration = Duration::from_secs(2);
+
+/// The price of answering a request.
+pub(crate) fn of_request(request: &Request) -> Duration {
+    let scans = [Kind::Keeps, Kind::Leaving, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
+        || matches!(request, Request::History(call) if matches!(call.ask, Ask::UpdateMe(_)));
+    if scans { Duration::from_millis(20) } else { Duration::from_micros(200) }
+}
+
+/// The price of reading copies that a guest wants to leave: a second for 256 MiB, but so little that it is still heard.
+pub(crate) fn of_reading(bytes: u64) -> Duration {
+    Duration::from_micros(bytes >> 8).min(PAUSED)
+}
+
+/// When each guest will have no debt any more. Only the founder can add to the guests.
+#[derive(Debug, Default)]
+pub(crate) struct Allowances(BTreeMap<OwnerId, Instant>);
+
+impl Allowances {
+    pub(crate) fn charge(&mut self, guest: OwnerId, price: Duration, now: Instant) {
+        let paid = self.0.entry(guest).or_default();
+        *paid = now.max(*paid) + price;
+    }
+
+    pub(crate) fn debt(&self, guest: OwnerId, now: Instant) -> Duration {
+        self.0.get(&guest).map_or(Duration::ZERO, |paid| paid.since(now))
+    }
+}

@@ -1,0 +1,162 @@
+//! One key, one node: a node notices that another node has, or had, the same key.
+//!
+//! If a data folder is copied and started twice, two nodes have one key. If a data folder is restored from a backup,
+//! the node has forgotten what it told others. Both then write with stamps that other nodes take as proof that the
+//! writer had seen all its earlier writes, so they replace versions that they never saw. The cure is the same as with
+//! `--restored`: keep the blobs, take a new key.
+//!
+//! 1. Stamps and incarnations leave a node only after they are on its disk, and an address lasts as long as a life. So
+//!    each of these is evidence: a record that names a stamp of this node beyond those that its own store knows for
+//!    that blob; a claim of an incarnation beyond its own; a claim that it is at another address in this life; a
+//!    message, a ballot or a vote of its own in the history that it does not remember. None of them happens to a node
+//!    that is alone with its key and forgot nothing, even if it crashed, moved, or was wrongly declared dead.
+//! 2. Claims about earlier lives are no evidence: the node may have started again under another address.
+//! 3. Only the node that makes the next key has it. So each of two nodes with one key gives it up at most once, and
+//!    then both are alone with theirs.
+//! 4. A node believes what others say of its past only while it may have forgotten some of it: until [`DOUBT`] after
+//!    another node first answered it in this life. Later it refutes such a claim with a greater incarnation. A copy
+//!    that starts later is still in its own first minute, so the copy gives way. An open network signs nothing, so
+//!    there a liar can still make a node that has just started give up its key.
+//! 5. A key that replaced another one in this life never belonged to another node. The node keeps it, whatever others
+//!    say.
+
+use std::time::Duration;
+
+use crate::history::conflict::Conflict;
+use crate::model::ids::NodeId;
+use crate::model::member::Member;
+use crate::model::record::Record;
+use crate::model::time::Instant;
+
+/// How long a node believes what others say of its past, counted from the first answer of another node. This is long
+/// enough to compare members, records and messages with some of them.
+pub const DOUBT: Duration = Duration::from_secs(60);
+
+/// Decides whether this node is alone with its key.
+#[derive(Debug, Clone, Copy)]
+pub struct Uniqueness {
+    /// The incarnation with which this life began.
+    born: u64,
+    /// Until when this node believes others; `None` before another node has answered.
+    doubts_until: Option<Instant>,
+}
+
+impl Uniqueness {
+    /// For a life that began as incarnation `born`, with a key that was on disk before.
+    pub fn new(born: u64) -> Self {
+        Self { born, doubts_until: None }
+    }
+
+    /// The key replaced another one: this node keeps it, whatever others say.
+    pub fn be_sure(&mut self) {
+        self.doubts_until = Some(Instant::default());
+    }
+
+    /// Another node answered.
+    pub fn on_met(&mut self, now: Instant) {
+        self.doubts_until.get_or_insert(now + DOUBT);
+    }
+
+    /// Whether this node believes what others say of its past.
+    pub fn doubts(&self, now: Instant) -> bool {
+        self.doubts_until.is_none_or(|until| now < until)
+    }
+
+    /// The conflict that `claims` show against `me`, if any. Each claim must be valid.
+    pub fn of_claims(&self, me: &Member, claims: &[Member], now: Instant) -> Option<Conflict> {
+        let own = claims.iter().filter(|claim| claim.id == me.id && self.doubts(now));
+        own.into_iter().find_map(|claim| {
+            if claim.incarnation >= self.born && claim.address != me.address {
+                Some(Conflict::Elsewhere(claim.address.clone()))
+            } else if claim.incarnation > me.incarnation {
+                Some(Conflict::UnknownIncarnation(claim.incarnation))
+            } else {
+                None
+            }
+        })
+    }
+
+    /// The conflict that a peer's record of a blob shows against `me`, if any; `ours` is this node's record of that
+    /// blob.
+    pub fn of_record(&self, me: NodeId, ours: &Record, theirs: &Record, now: Instant) -> Option<Conflict> {
+        let greatest = |record: &Record| record.versions().iter().map(|version| version.clock.entry(me)).max().unwrap_or_default();
+        let stamp = greatest(theirs);
+        (stamp > greatest(ours) && self.doubts(now)).then_some(Conflict::UnknownStamp(stamp))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::ids::PublicKey;
+    use crate::model::member::MemberState;
+    use crate::model::stamp::Stamp;
+    use crate::model::vector_clock::VectorClock;
+    use crate::model::version::{Content, Version};
+
+    fn id(n: u8) -> NodeId {
+        NodeId::from_public_key(&[n; 32])
+    }
+
+    /// A delete by `origin` that had seen `seen`.
+    fn record(origin: u8, stamp: u64, seen: &[(u8, u64)]) -> Record {
+        let clock: VectorClock = seen.iter().map(|(n, stamp)| (id(*n), Stamp(*stamp))).chain([(id(origin), Stamp(stamp))]).collect();
+        let mut record = Record::default();
+        record.insert(Version { stamp: Stamp(stamp), origin: id(origin), content: Content::Tombstone, clock, more: Default::default() });
+        record
+    }
+
+    fn claim(incarnation: u64, port: u16, state: MemberState) -> Member {
+        let key = PublicKey([1; 32]);
+        Member { id: id(1), address: format!("http://127.0.0.1:{port}"), incarnation, state, key, proof: None }
+    }
+
+    #[test]
+    fn a_stamp_that_was_never_issued_is_evidence_whoever_covers_it() {
+        let uniqueness = Uniqueness::new(1);
+        let found = |ours: &Record, theirs: &Record| uniqueness.of_record(id(1), ours, theirs, Instant(0));
+        let ours = record(1, 5, &[]);
+        assert_eq!(found(&ours, &ours), None);
+        assert_eq!(found(&ours, &record(1, 4, &[])), None, "an older one was covered here");
+        assert_eq!(found(&ours, &record(2, 9, &[(1, 5)])), None, "written over what this node made");
+        assert_eq!(found(&ours, &record(2, 9, &[])), None, "another's");
+        assert_eq!(found(&ours, &record(1, 6, &[])), Some(Conflict::UnknownStamp(Stamp(6))));
+        assert_eq!(found(&ours, &record(2, 9, &[(1, 8)])), Some(Conflict::UnknownStamp(Stamp(8))));
+        assert_eq!(found(&Record::default(), &record(1, 1, &[])), Some(Conflict::UnknownStamp(Stamp(1))));
+    }
+
+    #[test]
+    fn a_later_life_or_another_address_in_this_one_is_evidence_and_slander_and_history_are_not() {
+        // It started as incarnation 4, and refuted its death twice since.
+        let (uniqueness, me) = (Uniqueness::new(4), claim(6, 1, MemberState::Alive));
+        let found = |claim: Member| uniqueness.of_claims(&me, &[claim], Instant(0));
+        assert_eq!(found(claim(6, 1, MemberState::Alive)), None);
+        for state in [MemberState::Suspect, MemberState::Dead, MemberState::Left, MemberState::Forgotten] {
+            assert_eq!(found(claim(6, 1, state)), None, "to be refuted, if at all");
+        }
+        assert_eq!(found(claim(3, 2, MemberState::Alive)), None, "it has moved");
+        assert_eq!(found(claim(4, 2, MemberState::Alive)), Some(Conflict::Elsewhere("http://127.0.0.1:2".into())));
+        assert_eq!(found(claim(9, 2, MemberState::Dead)), Some(Conflict::Elsewhere("http://127.0.0.1:2".into())));
+        assert_eq!(found(claim(7, 1, MemberState::Dead)), Some(Conflict::UnknownIncarnation(7)));
+        let another = Member { id: id(2), key: PublicKey([2; 32]), ..claim(9, 2, MemberState::Alive) };
+        assert_eq!(found(another), None);
+    }
+
+    #[test]
+    fn who_has_met_others_for_a_while_or_took_a_new_key_is_sure_of_its_past() {
+        let (me, elsewhere) = (claim(1, 1, MemberState::Alive), [claim(2, 2, MemberState::Alive)]);
+        let believes = |uniqueness: &Uniqueness, now: Instant| {
+            let of_record = uniqueness.of_record(id(1), &Record::default(), &record(1, 1, &[]), now).is_some();
+            assert_eq!(of_record, uniqueness.of_claims(&me, &elsewhere, now).is_some());
+            of_record
+        };
+        let (mut uniqueness, met) = (Uniqueness::new(1), Instant(3_600_000_000));
+        assert!(believes(&uniqueness, met), "it was alone");
+        uniqueness.on_met(met);
+        uniqueness.on_met(met + DOUBT);
+        assert!(believes(&uniqueness, Instant(met.0 + 59_000_000)) && !believes(&uniqueness, met + DOUBT));
+        let mut renewed = Uniqueness::new(1);
+        renewed.be_sure();
+        assert!(!believes(&renewed, Instant(0)));
+    }
+}

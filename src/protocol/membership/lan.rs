@@ -1,0 +1,218 @@
+//! Heartbeats on the local network. With them, nodes on one segment find each other without a bootstrap node and notice
+//! quickly when one falls silent.
+//!
+//! Every [`INTERVAL`] a node sends one small datagram to all nodes on its segment, and hears theirs. This module keeps
+//! which nodes it hears that way and which have fallen silent. What a heartbeat says of its sender is a claim like any
+//! other and goes to membership.
+//!
+//! 1. Silence alone is only a doubt, which no other node hears of. The node calls the silent member at once. Only if
+//!    the call fails does it raise a suspicion that others hear of.
+//! 2. A doubt ends with any sign of life, or when membership has judged. A member that answers calls but sends no
+//!    heartbeats is doubted once, and watched again from its next heartbeat on.
+//! 3. A node that was late itself doubts no member (the observation behind Lifeguard, Dadgar, Phillips, Currey, DSN-W
+//!    2018: a slow member accuses healthy ones): if its own heartbeat comes late, it gives all neighbours a fresh
+//!    start.
+//! 4. At most [`MAX_NEIGHBOURS`] are watched. Beyond that, heartbeats still refresh members, but only exchanges notice
+//!    their silence, and heartbeats introduce no new nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
+
+/// Time between two heartbeats.
+pub const INTERVAL: Duration = Duration::from_millis(100);
+/// How long a neighbour may be silent. Four heartbeats in a row may be lost. The fifth would be due 20 ms later, so the
+/// node notices silence within half a second, delays of timers included.
+pub const SILENCE: Duration = Duration::from_millis(480);
+/// If this node's own heartbeat is later than this, this node is slow, and others may not be silent at all.
+const LATE: Duration = Duration::from_millis(200);
+/// Most neighbours watched: the stated size is 50 nodes on a segment, plus some room.
+pub const MAX_NEIGHBOURS: usize = 64;
+
+/// A node whose heartbeats are heard.
+#[derive(Debug, Clone, Copy)]
+struct Neighbour {
+    heard: Instant,
+    /// Whether it has been silent for [`SILENCE`] and nothing else was heard of it since.
+    silent: bool,
+}
+
+/// What has become due.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct LanDue {
+    /// Whether this node must send its heartbeat.
+    pub beat: bool,
+    /// The members that have just fallen silent. The node must call them at once.
+    pub silent: Vec<NodeId>,
+}
+
+/// The nodes heard on the local network.
+#[derive(Debug)]
+pub struct Lan {
+    /// [`MAX_NEIGHBOURS`] at most.
+    neighbours: BTreeMap<NodeId, Neighbour>,
+    next_beat: Instant,
+}
+
+impl Lan {
+    /// Starts without neighbours. The first heartbeat is due at once.
+    pub fn new(now: Instant) -> Self {
+        Self { neighbours: BTreeMap::new(), next_beat: now }
+    }
+
+    /// Whether one more can be watched.
+    pub fn has_room(&self) -> bool {
+        self.neighbours.len() < MAX_NEIGHBOURS
+    }
+
+    /// A heartbeat of that node came.
+    pub fn on_heartbeat(&mut self, id: NodeId, now: Instant) {
+        if self.has_room() || self.neighbours.contains_key(&id) {
+            self.neighbours.insert(id, Neighbour { heard: now, silent: false });
+        }
+    }
+
+    /// Something other than a heartbeat shows that the node is alive.
+    pub fn on_sign_of_life(&mut self, id: NodeId) {
+        if self.is_doubted(id) {
+            self.neighbours.remove(&id);
+        }
+    }
+
+    /// Whether its heartbeats have stopped and no other sign has shown yet how it is.
+    pub fn is_doubted(&self, id: NodeId) -> bool {
+        self.neighbours.get(&id).is_some_and(|neighbour| neighbour.silent)
+    }
+
+    /// Returns what has become due. `is_alive` tells which members are believed alive; no others are doubted.
+    pub fn on_deadline(&mut self, now: Instant, is_alive: impl Fn(NodeId) -> bool) -> LanDue {
+        let mut due = LanDue::default();
+        if now >= self.next_beat {
+            due.beat = true;
+            if now.since(self.next_beat) > LATE {
+                self.neighbours.values_mut().for_each(|neighbour| neighbour.heard = now);
+                self.next_beat = now + INTERVAL;
+            } else {
+                self.next_beat = self.next_beat + INTERVAL;
+            }
+        }
+        self.neighbours.retain(|id, neighbour| {
+            if !neighbour.silent && neighbour.heard + SILENCE <= now {
+                neighbour.silent = true;
+                if is_alive(*id) {
+                    due.silent.push(*id);
+                }
+            }
+            !neighbour.silent || is_alive(*id)
+        });
+        due
+    }
+
+    /// The next time at which [`Self::on_deadline`] has work.
+    pub fn deadline(&self) -> Instant {
+        let watched = self.neighbours.values().filter(|neighbour| !neighbour.silent);
+        watched.map(|neighbour| neighbour.heard + SILENCE).fold(self.next_beat, Instant::min)
+    }
+
+    /// Asserts what must hold at all times.
+    pub fn check(&self) {
+        assert!(self.neighbours.len() <= MAX_NEIGHBOURS, "the table is bounded");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(n: u8) -> NodeId {
+        NodeId::from_public_key(&[n; 32])
+    }
+
+    fn at(millis: u64) -> Instant {
+        Instant(millis * 1000)
+    }
+
+    /// Plays the ticks of a node that is never late, until `until`; returns when each neighbour was found silent.
+    fn silences(lan: &mut Lan, from: u64, until: u64) -> Vec<(u64, NodeId)> {
+        let mut found = Vec::new();
+        for millis in (from..=until).step_by(10) {
+            found.extend(lan.on_deadline(at(millis), |_| true).silent.into_iter().map(|id| (millis, id)));
+        }
+        found
+    }
+
+    #[test]
+    fn a_heartbeat_is_due_ten_times_a_second() {
+        let mut lan = Lan::new(at(5));
+        let beats = (0..1000).filter(|millis| lan.on_deadline(at(*millis), |_| true).beat).count();
+        assert_eq!(beats, 10);
+    }
+
+    #[test]
+    fn who_falls_silent_is_doubted_once_within_half_a_second() {
+        let mut lan = Lan::new(at(0));
+        lan.on_heartbeat(id(1), at(0));
+        assert_eq!(silences(&mut lan, 0, 3000), [(480, id(1))]);
+        assert!(lan.is_doubted(id(1)));
+    }
+
+    #[test]
+    fn four_lost_heartbeats_raise_no_doubt() {
+        let mut lan = Lan::new(at(0));
+        for beat in (0..5000).step_by(470) {
+            lan.on_heartbeat(id(1), at(beat));
+            assert!(silences(&mut lan, beat, beat + 460).is_empty());
+        }
+    }
+
+    #[test]
+    fn any_sign_of_life_ends_a_doubt_and_only_a_heartbeat_begins_the_watch_again() {
+        let mut lan = Lan::new(at(0));
+        for sign in 0..2 {
+            let start = sign * 10_000;
+            lan.on_deadline(at(start), |_| true);
+            lan.on_heartbeat(id(1), at(start));
+            assert_eq!(silences(&mut lan, start, start + 1000).len(), 1);
+            if sign == 0 {
+                lan.on_sign_of_life(id(1))
+            } else {
+                lan.on_heartbeat(id(1), at(start + 1000))
+            }
+            assert!(!lan.is_doubted(id(1)));
+            assert_eq!(silences(&mut lan, start + 1000, start + 5000).len(), usize::from(sign == 1));
+        }
+    }
+
+    #[test]
+    fn who_said_goodbye_or_is_judged_already_is_not_doubted() {
+        let mut lan = Lan::new(at(0));
+        lan.on_heartbeat(id(1), at(0));
+        for millis in (0..1000).step_by(10) {
+            assert!(lan.on_deadline(at(millis), |_| false).silent.is_empty());
+        }
+        lan.on_heartbeat(id(1), at(1000));
+        assert_eq!(silences(&mut lan, 1000, 2000).len(), 1);
+        lan.on_deadline(at(2010), |_| false);
+        assert!(!lan.is_doubted(id(1)), "membership has judged");
+    }
+
+    #[test]
+    fn who_was_late_itself_doubts_nobody() {
+        let mut lan = Lan::new(at(0));
+        lan.on_deadline(at(0), |_| true);
+        lan.on_heartbeat(id(1), at(0));
+        assert!(lan.on_deadline(at(60_000), |_| true).silent.is_empty(), "stopped for a minute");
+        assert_eq!(silences(&mut lan, 60_010, 61_000), [(60_480, id(1))]);
+    }
+
+    #[test]
+    fn beyond_the_bound_nobody_more_is_watched() {
+        let mut lan = Lan::new(at(0));
+        (0..=u8::MAX).for_each(|n| lan.on_heartbeat(id(n), at(0)));
+        lan.check();
+        assert!(!lan.has_room());
+        assert_eq!(silences(&mut lan, 0, 1000).len(), MAX_NEIGHBOURS);
+    }
+}

@@ -1,0 +1,184 @@
+//! Closed networks, whose members are invited.
+//!
+//! Each owner has a key. The founder's is the key of the network. A chain of signatures leads from it to every node:
+//!
+//! ```text
+//! network --> invitation --> guest's key --> invitation --> node     a node of a guest
+//!         \_________ Charter __________/
+//! network ---------------------------------> invitation --> node     a node of the founder
+//! ```
+//!
+//! 1. An [`Invitation`] is a key pair. Its secret half is in the text that a person copies, and the invited node signs
+//!    its own key with it. The whole chain is the node's [`Admission`].
+//! 2. Every claim about a member carries the admission in its [`Proof`]. So all nodes learn who is a member as they
+//!    learn everything else about members, also those that are away when it joins.
+//! 3. An invitation ends, a membership does not. A node checks the end of an invitation, and how many nodes it is for,
+//!    unless a node that it trusts has done so. If an invitation is used at two nodes at once, both newcomers get in.
+//! 4. An [`Expulsion`] overrides all claims about a node, whenever they were made. It also ends the invitation with
+//!    which the node came, so that a lost machine cannot use the rest of it.
+//!
+//! Every signature covers a text that says what is signed, the network's key, and binary fields.
+
+mod invitation;
+mod papers;
+mod proof;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::invitation::{BadInvitation, Entrance, FORMAT, Invitation, MAX_ENTRANCES};
+pub use self::papers::{Credentials, Enrolment, OwnerKey, Papers};
+pub use self::proof::{Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
+use crate::model::ids::{NodeId, PublicKey};
+use crate::model::member::Member;
+use crate::model::owner::{Guest, OwnerId};
+use crate::model::signing::{SecretKey, Signature};
+use crate::model::time::WallTime;
+
+/// Most nodes that a guest may ever bring, so that it cannot fill the list of members.
+pub const MAX_NODES_OF_GUEST: usize = 256;
+const INVITED: &[u8] = b"gossip-cdn: this key invites to the network";
+const ACCEPTED: &[u8] = b"gossip-cdn: this key was invited to the network";
+
+/// What an owner's key has signed of an invitation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// The public half of the invitation.
+    pub key: PublicKey,
+    /// When it ends.
+    pub until: WallTime,
+    /// How often it may be used; 0 for the nodes that have the owner's key, which need no invitation.
+    pub uses: u32,
+    signature: Signature,
+}
+
+/// Shows that a key is that of a guest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Charter {
+    /// The guest.
+    pub guest: Guest,
+    /// Its key.
+    pub key: PublicKey,
+    terms: Terms,
+    accepted: Signature,
+}
+
+/// Shows that a node was invited to a closed network, and whose it is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    /// Its owner, unless that is the founder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charter: Option<Charter>,
+    /// The invitation with which it came.
+    pub terms: Terms,
+    accepted: Signature,
+}
+
+/// Why a closed network does not listen to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum NotAdmitted {
+    /// It shows no admission, or one of another network.
+    #[error("this network is closed, and the node has no invitation to it: `gossip-cdn invite` makes one")]
+    Uninvited,
+    /// It comes too late.
+    #[error("the invitation has ended: `gossip-cdn invite` makes another one")]
+    Ended,
+    /// Others came before.
+    #[error("the invitation was used already: `gossip-cdn invite` makes another one")]
+    Used,
+    /// Its owner has [`MAX_NODES_OF_GUEST`] already.
+    #[error("the owner of the node has brought {MAX_NODES_OF_GUEST} nodes, and a guest may bring no more")]
+    TooMany,
+    /// It calls with a key that it has replaced.
+    #[error("the node has replaced this key with --new-key, so this is an old copy of its data folder")]
+    OldKey,
+    /// It or its owner is out.
+    #[error("the node was expelled from this network")]
+    Expelled,
+    /// The called node itself is out.
+    #[error("the called node was expelled from its network, and answers nobody")]
+    Outside,
+}
+
+impl Terms {
+    /// Signs an invitation: for a new owner if there is a `guest`, otherwise for nodes of the owner of `by`.
+    fn sign(by: &SecretKey, network: PublicKey, key: PublicKey, until: WallTime, uses: u32, guest: Option<&Guest>) -> Self {
+        let unsigned = Self { key, until, uses, signature: Signature([0; 64]) };
+        Self { signature: by.sign(&unsigned.said(network, guest)), ..unsigned }
+    }
+
+    fn are_signed(&self, by: PublicKey, network: PublicKey, guest: Option<&Guest>) -> bool {
+        by.has_signed(&self.said(network, guest), self.signature)
+    }
+
+    fn said(&self, network: PublicKey, guest: Option<&Guest>) -> Vec<u8> {
+        let guest = guest.map(invitation::guest_bytes).unwrap_or_default();
+        [INVITED, &network.0, &self.key.0, &self.until.0.to_be_bytes(), &self.uses.to_be_bytes(), &guest].concat()
+    }
+}
+
+/// What an invitation signs of the key that accepts it.
+fn accepted(network: PublicKey, key: PublicKey) -> Vec<u8> {
+    [ACCEPTED, &network.0, &key.0].concat()
+}
+
+/// The key of the owner with that charter; `None` if the charter is not of this network.
+fn owner_key(charter: Option<&Charter>, network: PublicKey) -> Option<PublicKey> {
+    let Some(Charter { guest, key, terms, accepted: signature }) = charter else { return Some(network) };
+    (terms.are_signed(network, network, Some(guest)) && terms.key.has_signed(&accepted(network, *key), *signature)).then_some(*key)
+}
+
+impl Admission {
+    /// The node's owner.
+    pub fn owner(&self) -> OwnerId {
+        self.charter.as_ref().map_or(OwnerId::FOUNDER, |charter| charter.guest.id)
+    }
+
+    /// Whether it admits the node with that first key to that network.
+    pub fn admits(&self, network: PublicKey, node: PublicKey) -> bool {
+        owner_key(self.charter.as_ref(), network).is_some_and(|owner| self.terms.are_signed(owner, network, None))
+            && self.terms.key.has_signed(&accepted(network, node), self.accepted)
+    }
+
+    /// Whether a newcomer may join now. `known` are the proofs of the members that have the same owner.
+    pub fn joins(&self, now: WallTime, known: &[&Proof]) -> Result<(), NotAdmitted> {
+        if known.iter().any(|proof| proof.expelled() == Some(Scope::Owner)) {
+            return Err(NotAdmitted::Expelled);
+        }
+        match &self.charter {
+            Some(charter) if known.is_empty() && now > charter.terms.until => return Err(NotAdmitted::Ended),
+            Some(_) if !known.is_empty() && known.iter().all(|proof| proof.admission.charter != self.charter) => {
+                return Err(NotAdmitted::Used);
+            }
+            Some(_) | None => {}
+        }
+        let Terms { key, until, uses, .. } = self.terms;
+        let before = || known.iter().filter(|proof| proof.admission.terms.key == key);
+        if uses == 0 {
+            Ok(())
+        } else if now > until || before().any(|proof| proof.expulsion.is_some()) {
+            Err(NotAdmitted::Ended)
+        } else if before().count() >= uses as usize {
+            Err(NotAdmitted::Used)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The members whose invitation, or whose owner's, was used more often than it says: at two nodes at once.
+pub fn overbooked<'a>(members: impl Iterator<Item = &'a Member>) -> BTreeSet<NodeId> {
+    let mut used: BTreeMap<(PublicKey, u32), BTreeMap<PublicKey, Vec<NodeId>>> = BTreeMap::new();
+    for member in members.filter(|member| !member.is_expelled()) {
+        let own = member.proof.as_ref().map(|proof| (proof.admission.terms, member.key));
+        for (terms, by) in own.into_iter().chain(member.charter().map(|charter| (charter.terms, charter.key))) {
+            used.entry((terms.key, terms.uses)).or_default().entry(by).or_default().push(member.id);
+        }
+    }
+    used.retain(|(_, uses), by| *uses > 0 && by.len() > *uses as usize);
+    used.into_values().flat_map(BTreeMap::into_values).flatten().collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,6 @@
+//! The error of the store.
+
+/// The store failed. The core stops; the shell opens the store anew and builds a new core.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the store failed: {0}")]
+pub struct StoreFault(pub String);

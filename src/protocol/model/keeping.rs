@@ -1,0 +1,57 @@
+//! What the core and its store tell each other about copies.
+//!
+//! A copy is **kept** or **cache**. A store has to keep these rules:
+//!
+//! 1. It may remove cache at any time, unless a write pins it. It removes a kept copy only if nothing claims it.
+//! 2. An upload is kept. So is every copy from the commit on in which a new version or a conditional write names it.
+//! 3. Only [`KeepingChange::LetGo`] makes a kept copy cache.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::ids::ContentHash;
+use crate::model::item::{RecordKey, StateHash};
+
+/// A copy that is here durably.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LocalCopy {
+    /// Its length in bytes.
+    pub size: u64,
+    /// Whether it is kept. If not, it is cache.
+    pub is_kept: bool,
+}
+
+/// A hash of all records in which a live version names one payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Names(ContentHash);
+
+impl Names {
+    /// Adds a record to those `before`. Records come in the order of their keys.
+    pub fn and(before: Option<Self>, key: RecordKey, state: StateHash) -> Self {
+        let mut hasher = blake3::Hasher::new_keyed(&before.map_or([0; 32], |names| names.0.0));
+        Self(ContentHash(hasher.update(key.blob.0.as_bytes()).update(&state.0.to_be_bytes()).finalize().into()))
+    }
+}
+
+/// A change of what a node keeps of one payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeepingChange {
+    /// The copy is kept, if it is still here.
+    Keep,
+    /// The copy becomes cache, unless a write pins it, an undecided conditional write names it, or its names are no
+    /// longer these.
+    LetGo(Names),
+    /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of the versions that
+    /// it covers go.
+    Waive,
+}
+
+/// The space of a store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Space {
+    /// Bytes that the node gives to payloads.
+    pub given: u64,
+    /// Bytes that it can still keep. Cache counts as room.
+    pub room: u64,
+    /// Whether any copy is cache.
+    pub has_cache: bool,
+}

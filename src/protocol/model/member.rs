@@ -1,0 +1,182 @@
+//! Members: what a node knows of another node.
+//!
+//! Claims about a member are ordered as in SWIM (Das, Gupta, Motivala, DSN 2002, section 4.2): a greater incarnation
+//! overrides a smaller one; at the same incarnation dead overrides suspect, and suspect overrides alive. A member is
+//! left if it said so itself. It is forgotten if an operator said so, which is possible only for dead members and those
+//! that left.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::admission::{Charter, Expulsion, Proof};
+use crate::model::calls::Target;
+use crate::model::horizon::{BeyondHorizon, Horizon};
+use crate::model::ids::{NodeId, PublicKey};
+use crate::model::owner::{FOUNDER, OwnerId};
+
+/// Longest address, in bytes.
+pub const MAX_ADDRESS: usize = 256;
+
+/// The believed state of a member. At the same incarnation, a later variant overrides an earlier one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberState {
+    /// It answers.
+    Alive,
+    /// It did not answer; it may still refute the suspicion.
+    Suspect,
+    /// It did not answer for long enough. Nodes still try it, at growing intervals.
+    Dead,
+    /// It said goodbye. Nodes still try it, like a dead member.
+    Left,
+    /// An operator said that it will not come back. Nodes list it, but neither call nor count it. This is no ban: a
+    /// node that comes back raises its incarnation, and is a member again.
+    Forgotten,
+}
+
+impl MemberState {
+    /// Whether nodes hold exchanges with it.
+    pub fn is_live(self) -> bool {
+        matches!(self, Self::Alive | Self::Suspect)
+    }
+
+    /// Its name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Alive => "alive",
+            Self::Suspect => "suspect",
+            Self::Dead => "dead",
+            Self::Left => "left",
+            Self::Forgotten => "forgotten",
+        }
+    }
+}
+
+/// A claim about a node, as it is stored and sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// Its identity.
+    pub id: NodeId,
+    /// The base URL under which others reach it, such as `http://127.0.0.1:7701`.
+    pub address: String,
+    /// The number of its life; only the node itself raises it.
+    pub incarnation: u64,
+    /// Its believed state.
+    pub state: MemberState,
+    /// Its first Ed25519 public key in hexadecimal; the id is made from it.
+    pub key: PublicKey,
+    /// Its place in a closed network; `None` in an open one.
+    #[serde(rename = "signed", default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<Box<Proof>>,
+}
+
+/// One node's statement that a member does not answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Suspicion {
+    /// The suspect.
+    pub id: NodeId,
+    /// The suspected incarnation. A later one refutes the suspicion.
+    pub incarnation: u64,
+    /// The node that got no answer itself.
+    pub by: NodeId,
+}
+
+/// Why a node rejects a claim about a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BadMember {
+    /// The id must be made from the key.
+    #[error("the id of a member is not made from its public key")]
+    KeyMismatch,
+    /// The address must be an `http://` or `https://` base URL without a path, of at most [`MAX_ADDRESS`] bytes.
+    #[error("the address of a member is not a base URL such as http://127.0.0.1:7701")]
+    BadAddress,
+    /// An incarnation that no node can have reached.
+    #[error("the incarnation of a member is impossible: {0}")]
+    BadIncarnation(#[from] BeyondHorizon),
+}
+
+impl Member {
+    /// Checks the rules for every claim from outside.
+    pub fn validate(&self, horizon: Horizon) -> Result<(), BadMember> {
+        if NodeId::from_public_key(&self.key.0) != self.id {
+            return Err(BadMember::KeyMismatch);
+        }
+        horizon.counts([self.incarnation])?;
+        if is_base_url(&self.address) { Ok(()) } else { Err(BadMember::BadAddress) }
+    }
+
+    /// What people see of its state: the name of the state, or `expelled`.
+    pub fn shown_state(&self) -> &'static str {
+        if self.is_expelled() { "expelled" } else { self.state.name() }
+    }
+
+    /// Whether this claim replaces `held`. An expulsion replaces every other claim, and a later key an earlier one.
+    pub fn overrides(&self, held: &Self) -> bool {
+        let rank =
+            |claim: &Self| (claim.expulsion().map(|expulsion| expulsion.scope), claim.keys().count(), claim.incarnation, claim.state);
+        rank(self) > rank(held)
+    }
+
+    /// All keys that it has had, in their order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = PublicKey> {
+        std::iter::once(self.key).chain(self.proof.iter().flat_map(|proof| &proof.successors).map(|successor| successor.key))
+    }
+
+    /// The key that it has now.
+    pub fn present_key(&self) -> PublicKey {
+        self.keys().next_back().unwrap_or(self.key)
+    }
+
+    /// The id made from its present key, by which connections know it. That is its own id until it replaces its key.
+    pub fn key_id(&self) -> NodeId {
+        let key = self.present_key();
+        if key == self.key { self.id } else { NodeId::from_public_key(&key.0) }
+    }
+
+    /// Where to call it, and who must answer there.
+    pub fn target(&self) -> Target {
+        Target { id: Some(self.id), key: Some(self.key_id()), address: self.address.clone() }
+    }
+
+    /// The charter of its owner, if that is a guest.
+    pub fn charter(&self) -> Option<&Charter> {
+        self.proof.as_ref()?.admission.charter.as_ref()
+    }
+
+    /// Its owner.
+    pub fn owner(&self) -> OwnerId {
+        self.proof.as_ref().map_or(OwnerId::FOUNDER, |proof| proof.admission.owner())
+    }
+
+    /// The name of its owner; `None` in an open network.
+    pub fn owner_name(&self) -> Option<&str> {
+        self.proof.as_ref().map(|_| self.charter().map_or(FOUNDER, |charter| &charter.guest.name))
+    }
+
+    /// Whether its owner's nodes may vote on messages.
+    pub fn may_vote(&self) -> bool {
+        self.charter().is_none_or(|charter| charter.guest.votes)
+    }
+
+    /// What shows that it is out of its closed network.
+    pub fn expulsion(&self) -> Option<Expulsion> {
+        self.proof.as_ref()?.expulsion
+    }
+
+    /// Whether it is out of its closed network.
+    pub fn is_expelled(&self) -> bool {
+        self.expulsion().is_some()
+    }
+
+    /// The claim that it is expelled.
+    pub fn expelled(&self, expulsion: Expulsion) -> Self {
+        let proof = self.proof.clone().map(|proof| Box::new(Proof { expulsion: Some(expulsion), ..*proof }));
+        Self { state: MemberState::Forgotten, proof, ..self.clone() }
+    }
+}
+
+/// Whether `address` is a base URL: a scheme, a host, perhaps a port, and nothing after it.
+pub fn is_base_url(address: &str) -> bool {
+    let Some(authority) = address.strip_prefix("http://").or_else(|| address.strip_prefix("https://")) else { return false };
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
+    !authority.is_empty() && address.len() <= MAX_ADDRESS && authority.bytes().all(plain)
+}

@@ -1,0 +1,323 @@
+//! Records: the live versions of one blob, and the rule that picks the winner.
+//!
+//! 1. The versions of a record form an antichain: none dominates another.
+//! 2. Merging is associative, commutative and idempotent, so nodes agree in whatever order versions arrive. (A record
+//!    is a state-based CRDT: the maximal elements of a growing set under a partial order; Shapiro et al., INRIA
+//!    RR-7506, section 2.2.)
+//! 3. Merging never invents a version and never loses one that nothing dominates.
+//! 4. Among the versions of a record, which are concurrent, a conditional write wins over plain ones. After that the
+//!    greatest (stamp, origin) wins. So a write that had not seen a conditional one cannot undo it.
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::model::horizon::Horizon;
+use crate::model::ids::ContentHash;
+use crate::model::vector_clock::VectorClock;
+use crate::model::version::{Content, Malformed, Version, VersionId};
+use crate::planted::{Bug, is_planted};
+
+/// Largest record, in bytes of JSON. A node neither accepts a larger one nor makes one by merging.
+pub const MAX_BYTES: usize = 1 << 20;
+/// Most live versions of a blob. A node neither reads more from outside nor makes more by merging, because it compares
+/// each with each. This many nodes may write one blob before they hear of each other.
+pub const MAX_VERSIONS: usize = 256;
+
+/// The live versions of one blob, the winner first.
+///
+/// An empty record stands for a blob that was never written here; it is not stored or sent.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize)]
+#[serde(transparent)]
+pub struct Record {
+    versions: Vec<Version>,
+}
+
+// Reading merges the versions, so every record becomes an antichain in order, whatever a peer or an older release
+// wrote.
+impl From<Vec<Version>> for Record {
+    fn from(versions: Vec<Version>) -> Self {
+        let mut record = Self::default();
+        versions.into_iter().for_each(|version| _ = record.insert(version));
+        record
+    }
+}
+
+impl<'de> Deserialize<'de> for Record {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let versions = Vec::<Version>::deserialize(deserializer)?;
+        // This check comes before the versions are compared, each with each.
+        if versions.len() > MAX_VERSIONS {
+            return Err(D::Error::custom(format_args!("a blob has {} versions, but at most {MAX_VERSIONS} are allowed", versions.len())));
+        }
+        Ok(versions.into())
+    }
+}
+
+impl Record {
+    /// The live versions, the winner first.
+    pub fn versions(&self) -> &[Version] {
+        &self.versions
+    }
+
+    /// The version that counts; `None` only if the blob was never written.
+    pub fn winner(&self) -> Option<&Version> {
+        self.versions.first()
+    }
+
+    /// The payload of the winner; `None` if the blob was never written, or is deleted.
+    pub fn winning_hash(&self) -> Option<ContentHash> {
+        Some(self.winner()?.content.payload()?.hash)
+    }
+
+    /// The live version of that name.
+    pub fn version(&self, id: VersionId) -> Option<&Version> {
+        self.versions.iter().find(|version| version.id() == id)
+    }
+
+    /// The live version of that name or, if it was overwritten, a live version whose writer had seen it.
+    pub fn version_or_successor(&self, id: VersionId) -> Option<&Version> {
+        self.version(id).or_else(|| self.versions.iter().find(|version| version.clock.entry(id.origin) >= id.stamp))
+    }
+
+    /// The clock of everything in this record, which is what a write at this node has seen.
+    pub fn join(&self) -> VectorClock {
+        let mut join = VectorClock::default();
+        self.versions.iter().for_each(|version| join.join(&version.clock));
+        join
+    }
+
+    /// Whether this record has that version, or one that dominates it.
+    pub fn covers(&self, version: &Version) -> bool {
+        self.versions.iter().any(|held| held == version || held.dominates(version))
+    }
+
+    /// Drops the version that comes last in the order of winners.
+    pub(crate) fn drop_last(&mut self) {
+        self.versions.pop();
+    }
+
+    /// Adds a version; returns whether anything changed.
+    ///
+    /// A version that is dominated by one already here changes nothing; one that dominates others replaces them.
+    pub fn insert(&mut self, version: Version) -> bool {
+        if self.covers(&version) {
+            return false;
+        }
+        self.versions.retain(|held| is_planted(Bug::CoveredKept) || !version.dominates(held));
+        let place = self.versions.partition_point(|held| rank(held) > rank(&version));
+        self.versions.insert(place, version);
+        true
+    }
+
+    /// Adds all versions of `other`; returns whether anything changed.
+    pub fn merge(&mut self, other: &Self) -> bool {
+        let mut changed = false;
+        for version in &other.versions {
+            changed |= self.insert(version.clone());
+        }
+        if is_planted(Bug::SiblingDropped) {
+            self.versions.truncate(1);
+        }
+        changed
+    }
+
+    /// Checks the rules for every record from outside, except its size.
+    pub fn validate(&self, horizon: Horizon) -> Result<(), Malformed> {
+        if self.versions.is_empty() {
+            return Err(Malformed::NoVersion);
+        }
+        self.versions.iter().try_for_each(|version| version.validate(horizon))
+    }
+}
+
+/// The order of versions: the winner is the greatest.
+fn rank(version: &Version) -> (bool, VersionId, &Content, &VectorClock) {
+    (version.origin.is_history() && !is_planted(Bug::HistoryOutranked), version.id(), &version.content, &version.clock)
+}
+
+/// About how many bytes of JSON a record takes; never too few.
+pub fn record_size(record: &Record) -> usize {
+    // These five take two bytes each; other control characters are refused.
+    let text = |text: &String| text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r')).count();
+    let clock_entry = 60;
+    record.versions().iter().fold(64, |total, version| {
+        let texts = version.content.payload().map_or(0, |payload| text(&payload.media_type) + payload.file_name.as_ref().map_or(0, text));
+        let more: usize = version.more.iter().map(|(name, value)| text(name) + text(value) + 8).sum();
+        let object = version.content.payload().and_then(|payload| payload.object.as_deref());
+        let object = object.map_or(0, |object| 64 + object.texts().map(|part| text(part) + 3).sum::<usize>());
+        total + 340 + texts + object + more + clock_entry * version.clock.iter().len()
+    })
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::model::horizon::tests::horizon;
+    use crate::model::ids::{ContentHash, NodeId, Sha256Digest};
+    use crate::model::stamp::Stamp;
+    use crate::model::version::{Content, MAX_MORE, Payload};
+
+    pub(crate) fn node(n: u8) -> NodeId {
+        NodeId::from_public_key(&[n; 32])
+    }
+
+    pub(crate) fn payload(n: u8) -> Content {
+        Content::Payload(Payload {
+            hash: ContentHash::of(&[n]),
+            sha256: Sha256Digest([n; 32]),
+            size: 1,
+            media_type: "text/plain".into(),
+            file_name: None,
+            object: None,
+        })
+    }
+
+    /// A write by `origin` that has seen `record`.
+    pub(crate) fn write(record: &Record, origin: NodeId, at_least: u64, content: Content) -> Version {
+        let mut clock = record.join();
+        let stamp = Stamp(at_least.max(clock.greatest().0 + 1));
+        clock.include(origin, stamp);
+        Version { stamp, origin, content, clock, more: Default::default() }
+    }
+
+    /// One step of a random history at one of three replicas.
+    #[derive(Debug, Clone)]
+    enum Step {
+        Write { at: usize, stamp: u64, delete: bool },
+        Merge { from: usize, to: usize },
+    }
+
+    fn steps() -> impl Strategy<Value = Vec<Step>> {
+        let step = prop_oneof![
+            (0..3usize, 1..50u64, any::<bool>()).prop_map(|(at, stamp, delete)| Step::Write { at, stamp, delete }),
+            (0..3usize, 0..3usize).prop_map(|(from, to)| Step::Merge { from, to }),
+        ];
+        prop::collection::vec(step, 0..20)
+    }
+
+    /// Plays a history that could have happened; gives the replicas and every version ever written.
+    fn play(steps: &[Step]) -> (Vec<Record>, Vec<Version>) {
+        let mut replicas = vec![Record::default(); 3];
+        let mut written = Vec::new();
+        for (n, step) in steps.iter().enumerate() {
+            match *step {
+                Step::Write { at, stamp, delete } => {
+                    let content = if delete { Content::Tombstone } else { payload(u8::try_from(n).expect("few steps")) };
+                    let version = write(&replicas[at], node(u8::try_from(at).expect("three")), stamp, content);
+                    replicas[at].insert(version.clone());
+                    written.push(version);
+                }
+                Step::Merge { from, to } => {
+                    let other = replicas[from].clone();
+                    replicas[to].merge(&other);
+                }
+            }
+        }
+        (replicas, written)
+    }
+
+    fn merged(a: &Record, b: &Record) -> Record {
+        let mut record = a.clone();
+        record.merge(b);
+        record
+    }
+
+    proptest! {
+        #[test]
+        fn merge_is_associative_commutative_and_idempotent(steps in steps()) {
+            let (replicas, _) = play(&steps);
+            let [a, b, c] = &replicas[..] else { unreachable!() };
+            prop_assert_eq!(merged(a, b), merged(b, a));
+            prop_assert_eq!(merged(&merged(a, b), c), merged(a, &merged(b, c)));
+            prop_assert_eq!(&merged(a, a), a);
+        }
+
+        #[test]
+        fn merge_keeps_exactly_the_undominated_versions(steps in steps()) {
+            let (replicas, written) = play(&steps);
+            let all = merged(&merged(&replicas[0], &replicas[1]), &replicas[2]);
+            for version in &written {
+                let covered = written.iter().any(|other| other.dominates(version));
+                prop_assert_eq!(all.versions().contains(version), !covered);
+            }
+            prop_assert!(all.versions().iter().all(|version| written.contains(version)), "nothing was invented");
+        }
+
+        #[test]
+        fn who_dominates_has_the_greater_stamp_so_the_winner_never_contradicts_causality(steps in steps()) {
+            let (_, written) = play(&steps);
+            for a in &written {
+                prop_assert_eq!(a.validate(horizon()), Ok(()));
+                for b in &written {
+                    prop_assert!(!a.dominates(b) || a.stamp > b.stamp);
+                    prop_assert!(!(a.dominates(b) && b.dominates(a)));
+                }
+            }
+        }
+
+        #[test]
+        fn a_record_reads_back_as_it_was_written(steps in steps()) {
+            let (replicas, _) = play(&steps);
+            let json = serde_json::to_string(&replicas[0]).expect("serialises");
+            prop_assert_eq!(&serde_json::from_str::<Record>(&json).expect("reads"), &replicas[0]);
+        }
+    }
+
+    #[test]
+    fn concurrent_writes_are_both_kept_and_the_greater_stamp_wins() {
+        let mut a = Record::default();
+        a.insert(write(&Record::default(), node(1), 5, payload(1)));
+        let mut b = Record::default();
+        b.insert(write(&Record::default(), node(2), 9, payload(2)));
+        a.merge(&b);
+        assert_eq!(a.versions().len(), 2);
+        assert_eq!(a.winner().map(|winner| winner.origin), Some(node(2)));
+        let later = write(&a, node(3), 1, Content::Tombstone);
+        assert!(a.insert(later.clone()));
+        assert_eq!(a.versions(), [later], "a later write covers the winner and the sibling");
+        assert!(!a.merge(&b), "and what it covers does not come back");
+    }
+
+    #[test]
+    fn equal_clocks_of_a_cloned_disk_leave_one_version_everywhere() {
+        let one = write(&Record::default(), node(1), 5, payload(1));
+        let other = Version { content: payload(2), ..one.clone() };
+        assert_eq!(Record::from(vec![one.clone(), other.clone()]), Record::from(vec![other, one]));
+    }
+
+    #[test]
+    fn more_versions_than_may_live_are_not_even_compared() {
+        let versions = |count: usize| -> Vec<Version> {
+            let origin = |n: usize| NodeId(uuid::Uuid::from_u128(n as u128));
+            (0..count).map(|n| write(&Record::default(), origin(n), 5, Content::Tombstone)).collect()
+        };
+        let read = |count| serde_json::from_value::<Record>(serde_json::to_value(versions(count)).expect("serialises"));
+        assert_eq!(read(MAX_VERSIONS).expect("reads").versions().len(), MAX_VERSIONS);
+        assert!(read(MAX_VERSIONS + 1).expect_err("too many").to_string().contains("at most 256 are allowed"));
+    }
+
+    #[test]
+    fn malformed_versions_are_refused() {
+        let good = write(&Record::default(), node(1), 5, payload(1));
+        let with = |change: fn(&mut Version)| {
+            let mut version = good.clone();
+            change(&mut version);
+            version.validate(horizon())
+        };
+        assert_eq!(good.validate(horizon()), Ok(()));
+        assert_eq!(with(|version| version.stamp = Stamp(6)), Err(Malformed::StampNotInClock));
+        assert_eq!(with(|version| version.clock.include(node(2), Stamp(5))), Err(Malformed::StampNotGreatest));
+        assert_eq!(with(|version| drop(version.more.insert("x".into(), "y".repeat(MAX_MORE)))), Err(Malformed::TextTooLong));
+        assert_eq!(with(|version| drop(version.more.insert("x".into(), "\n".into()))), Err(Malformed::ControlCharacter));
+        assert_eq!(
+            with(|version| {
+                version.stamp = Stamp::END;
+                version.clock.include(version.origin, Stamp::END);
+            }),
+            Err(Malformed::StampBeyondHorizon)
+        );
+        assert_eq!(Record::default().validate(horizon()), Err(Malformed::NoVersion));
+    }
+}

@@ -1,0 +1,571 @@
+//! Transfers: which payload to fetch from which node.
+//!
+//! Rumors carry records, never payloads. A node that learns of a version whose bytes it lacks wants them, once.
+//!
+//! 1. A payload is fetched by at most one transfer at a time; one of [`PARALLEL_FROM`] bytes and more by up to
+//!    [`MAX_HOLDERS`], each from another holder. The shell divides its bytes between them, so that no byte is asked for
+//!    twice ([`crate::placement::parts`]). The first transfer that reports the payload here ends the want. If a holder fails, the
+//!    other transfers go on.
+//! 2. Transfers are limited by their bytes in flight, per peer and in total, so that distance does not limit them to
+//!    one payload per round trip. Each [`Lane`] has its own limits, so long transfers do not delay short ones. A want
+//!    whose holders are all busy waits for the end of a transfer, not for a time. A further holder is sought
+//!    [`WIDENING`] after the one before, behind every want that is due by then.
+//! 3. A want ends when the bytes are here, or when no record names them any more. Otherwise it is tried for ever. Each
+//!    time every candidate has failed, it pauses, longer than before; the pause ends early if a candidate that was away
+//!    is back. At most [`MAX_WANTS`] are held in memory. The store's list of missing payloads refills them as soon as
+//!    few of them are [at hand](Transfers::is_short). Wants that pause make way for others, so that payloads whose
+//!    holders are away do not keep others from being fetched.
+//! 4. Small payloads go in batches: one call, many hashes. A stranger is asked for every payload that has no likelier
+//!    holder left.
+//! 5. If a client waits, its payload comes first, and strangers are asked when the nodes that surely have it are busy.
+//! 6. Records may disagree on the size of a payload; then one of them lies. Each claim is tried in turn.
+//! 7. A large payload that only a repair wants is **throttled**: it comes at the repair rate. At most
+//!    [`MAX_THROTTLED`] such transfers run at once, each from another peer, and one payload does not get them all. If a
+//!    reader or an upload wants the payload too, its transfers are hurried.
+//! 8. A repair keeps the turn that it was planned for. It makes way only if other wants fill the quarter of the
+//!    table that repairs leave free.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use rand::rngs::ChaCha8Rng;
+
+use crate::io::Fetch;
+use crate::membership::Membership;
+use crate::model::calls::{ClientCall, TransferId};
+use crate::model::ids::{ContentHash, NodeId};
+use crate::model::time::Instant;
+use crate::placement::parts::PART;
+use crate::store::Missing;
+
+/// Most wants held in memory.
+pub const MAX_WANTS: usize = 4096;
+/// No repair is planned while so many payloads are wanted. A repair that made way for an upload would lose its turn,
+/// and would delay all others by a second one.
+const MAX_WANTS_FOR_REPAIR: usize = MAX_WANTS / 4 * 3;
+/// If fewer wants than this are at hand, the store is asked for more. It is enough to fill all batches.
+pub const REFILL_BELOW: usize = 8 * MAX_BATCH;
+/// A transfer starts only while its lane has fewer bytes in flight from the same peer.
+pub const MAX_IN_FLIGHT_PER_PEER: u64 = 8 << 20;
+/// A transfer starts only while its lane has fewer bytes in flight from all peers together.
+pub const MAX_IN_FLIGHT: u64 = 24 << 20;
+/// A transfer counts as at least this many bytes, because it also takes a connection, a thread and two files.
+pub const MIN_IN_FLIGHT: u64 = 512 << 10;
+/// Most throttled transfers at once.
+pub const MAX_THROTTLED: usize = 3;
+/// Most transfers at once. This follows from the limits of the lanes.
+pub const MAX_RUNNING: usize =
+    (MAX_IN_FLIGHT / MAX_BATCH_BYTES + MAX_IN_FLIGHT / MIN_IN_FLIGHT + 2 * (MAX_IN_FLIGHT / PART)) as usize + MAX_THROTTLED;
+/// Payloads of at least so many bytes are fetched from several holders at once. A guess: for a smaller one, finding a
+/// second holder takes longer than it saves.
+pub const PARALLEL_FROM: u64 = 16 << 20;
+/// Most transfers of one payload at once: most links cannot feed more, and there must be room for another payload.
+pub const MAX_HOLDERS: usize = 4;
+/// How long after one holder the next holder of the same payload is sought. A payload that arrives sooner needs no
+/// other.
+pub const WIDENING: Duration = Duration::from_millis(200);
+/// Most different sizes of one payload that are kept as claims.
+const MAX_CLAIMS: usize = 4;
+/// Largest payload that travels in a batch. Also the largest that the node's store keeps inside its database, which
+/// rounds the size of key, value and 8 bytes up to the next power of two.
+pub const SMALL: u64 = (64 << 10) - 64;
+/// Most payloads in a batch.
+pub const MAX_BATCH: usize = 128;
+/// Most bytes in a batch.
+pub const MAX_BATCH_BYTES: u64 = 4 << 20;
+/// Most clients waiting for one payload.
+pub const MAX_WAITERS: usize = 256;
+/// How many random members are tried besides the candidates before a pause.
+const RANDOM_TRIES: usize = 3;
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+struct Want {
+    missing: Missing,
+    /// Claims of other records with another size, at most [`MAX_CLAIMS`].
+    claims: VecDeque<Missing>,
+    /// The nodes that are likely to hold it, the likeliest last.
+    candidates: Vec<NodeId>,
+    /// The nodes that failed since the last pause.
+    tried: Vec<NodeId>,
+    /// At most [`MAX_HOLDERS`].
+    running: BTreeSet<TransferId>,
+    /// Its place in `ready`, while one more holder may be asked and it is not blocked.
+    ready: (Instant, u64),
+    pause: Duration,
+    waiters: Vec<ClientCall>,
+    /// Only readers want it. It has a lane of its own, so that they do not wait for other large payloads.
+    is_cache: bool,
+    /// The repair rate, as long as only a repair wants it.
+    rate: Option<NonZeroU64>,
+}
+
+/// A class of transfers that share the limits on bytes in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    /// Batches of payloads of up to [`SMALL`] bytes.
+    Batch,
+    /// Payloads of up to one [`PART`], which take one request.
+    Medium,
+    /// Payloads of several parts.
+    Large,
+    /// The first transfer of a payload of several parts that only readers want.
+    Cache,
+    /// Repairs of payloads that are too large for a batch.
+    Throttled,
+}
+
+impl Lane {
+    /// The lane for a payload of `size` bytes.
+    pub fn of(size: u64, is_throttled: bool, is_cache: bool) -> Self {
+        match size {
+            ..=SMALL => Self::Batch,
+            _ if is_throttled => Self::Throttled,
+            ..=PART => Self::Medium,
+            _ if is_cache => Self::Cache,
+            _ => Self::Large,
+        }
+    }
+
+    /// How many bytes a transfer of a payload of `size` bytes counts as. It requests one part at a time. A batch always
+    /// counts as full, so that small payloads queue up and share requests.
+    pub fn in_flight(self, size: u64) -> u64 {
+        match self {
+            Self::Batch => MAX_BATCH_BYTES,
+            Self::Medium => size.max(MIN_IN_FLIGHT),
+            Self::Large | Self::Cache | Self::Throttled => PART,
+        }
+    }
+
+    /// Whether another transfer may start while this many bytes are in flight from its peer and in total.
+    ///
+    /// The size of the new transfer does not matter. Otherwise a stream of smaller payloads could starve it.
+    pub fn has_room(self, from_peer: u64, total: u64) -> bool {
+        match self {
+            Self::Throttled => from_peer == 0 && total < MAX_THROTTLED as u64 * PART,
+            Self::Batch | Self::Medium | Self::Large | Self::Cache => from_peer < MAX_IN_FLIGHT_PER_PEER && total < MAX_IN_FLIGHT,
+        }
+    }
+}
+
+/// Which node to ask for a payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Choice {
+    /// Ask that node.
+    Holder(NodeId),
+    /// Each node that may hold it already has as many bytes in flight as it may. The want waits until one ends.
+    AllBusy,
+    /// Every node was asked in vain. The want waits for its pause.
+    Nobody,
+}
+
+impl Want {
+    /// Another record names the payload. If it claims another size, the claim is kept; what a reader asks for is tried
+    /// first.
+    fn claim(&mut self, claim: Missing, first: bool) {
+        if claim.size == self.missing.size {
+            return;
+        }
+        self.claims.retain(|known| known.size != claim.size);
+        if first && self.running.is_empty() {
+            self.claims.push_front(std::mem::replace(&mut self.missing, claim));
+        } else {
+            self.claims.push_back(claim);
+        }
+        self.claims.truncate(MAX_CLAIMS);
+    }
+
+    fn lane(&self) -> Lane {
+        Lane::of(self.missing.size, self.rate.is_some(), self.is_cache && self.running.is_empty())
+    }
+
+    /// Whether one more holder may be asked.
+    fn has_room(&self) -> bool {
+        let most = if self.missing.size >= PARALLEL_FROM { MAX_HOLDERS } else { 1 };
+        self.running.len() < most
+    }
+
+    /// The nodes that may be asked, the likeliest first.
+    fn usable<'a>(&'a self, members: &'a Membership) -> impl Iterator<Item = NodeId> + 'a {
+        self.candidates.iter().rev().copied().filter(|node| members.is_live(*node) && !self.tried.contains(node))
+    }
+
+    /// Whether enough members were asked that are no candidates.
+    fn has_asked_strangers(&self) -> bool {
+        self.tried.iter().filter(|node| !self.candidates.contains(node)).count() >= RANDOM_TRIES
+    }
+
+    /// Whether it may join a batch that `from` is asked for.
+    fn may_join(&self, from: NodeId, members: &Membership) -> bool {
+        let likely = self.candidates.contains(&from);
+        self.missing.size <= SMALL
+            && !self.tried.contains(&from)
+            && (likely || !self.has_asked_strangers() && self.usable(members).next().is_none())
+    }
+}
+
+#[derive(Debug)]
+struct Running {
+    from: NodeId,
+    /// Transfers from all nodes of a guest count as from one peer.
+    account: NodeId,
+    lane: Lane,
+    /// The bytes that it counts as in its lane.
+    in_flight: u64,
+    hashes: BTreeSet<ContentHash>,
+}
+
+/// The payloads a node wants.
+#[derive(Debug, Default)]
+pub struct Transfers {
+    wants: BTreeMap<ContentHash, Want>,
+    ready: BTreeSet<(Instant, u64, ContentHash)>,
+    /// Wants whose holders are all busy, until a transfer ends.
+    blocked: BTreeSet<ContentHash>,
+    running: BTreeMap<TransferId, Running>,
+    hurried: Vec<TransferId>,
+    /// Numbers both wants, to serve them in order of arrival, and transfers.
+    next: u64,
+}
+
+impl Transfers {
+    /// Wants a payload; `candidates` are likely holders, the likeliest last. If there is no room, a later refill brings
+    /// it.
+    ///
+    /// Returns false if there was no room for the want or for its waiter.
+    pub fn want(&mut self, missing: Missing, candidates: &[NodeId], waiter: Option<ClientCall>, now: Instant) -> bool {
+        let hash = missing.hash;
+        let Some(want) = self.wants.get_mut(&hash) else {
+            let most = if waiter.is_some() { MAX_WANTS + MAX_WAITERS } else { MAX_WANTS };
+            return self.make_room(most, now) && self.begin(missing, candidates, waiter, now);
+        };
+        for candidate in candidates {
+            want.candidates.retain(|known| known != candidate);
+            want.candidates.push(*candidate);
+        }
+        // Candidates are hints; a few of the freshest are enough.
+        let surplus = want.candidates.len().saturating_sub(8);
+        want.candidates.drain(..surplus);
+        want.claim(missing, waiter.is_some());
+        want.is_cache &= waiter.is_some();
+        if want.rate.take().is_some() {
+            let is_throttled = |transfer: &&TransferId| self.running.get(transfer).is_some_and(|running| running.lane == Lane::Throttled);
+            self.hurried.extend(want.running.iter().filter(is_throttled));
+            if self.blocked.remove(&hash) {
+                self.ready.insert((want.ready.0, want.ready.1, hash));
+            }
+        }
+        let taken = waiter.is_none() || want.waiters.len() < MAX_WAITERS;
+        want.waiters.extend(waiter.filter(|_| taken));
+        let (idle, ready) = (want.running.is_empty(), want.has_room() && !self.blocked.contains(&hash));
+        let soon = if idle { now } else { now + WIDENING };
+        if waiter.is_some() && idle && (ready || self.blocked.remove(&hash)) {
+            // Ahead of all others; strangers may be free while the likely holders are busy.
+            self.defer(hash, Instant(0));
+        } else if ready && !candidates.is_empty() && want.ready.0 > soon {
+            self.defer(hash, soon);
+        }
+        taken
+    }
+
+    /// The same for a reader at a node that does not keep everything. A payload that was not wanted yet becomes cache.
+    pub(crate) fn want_as_cache(&mut self, missing: Missing, candidates: &[NodeId], waiter: ClientCall, now: Instant) -> bool {
+        let (hash, is_new) = (missing.hash, !self.wants(missing.hash));
+        let taken = self.want(missing, candidates, Some(waiter), now);
+        self.wants.entry(hash).and_modify(|want| want.is_cache |= is_new);
+        taken
+    }
+
+    /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if it is wanted already,
+    /// or if there is no room.
+    pub(crate) fn want_as_repair(&mut self, missing: Missing, candidates: &[NodeId], rate: NonZeroU64, at: Instant) -> bool {
+        let hash = missing.hash;
+        let taken = self.count() < MAX_WANTS_FOR_REPAIR && !self.wants(hash) && self.want(missing, candidates, None, at);
+        if let Some(want) = self.wants.get_mut(&hash).filter(|_| taken) {
+            want.rate = Some(rate);
+        }
+        taken
+    }
+
+    /// The transfers that are no longer throttled since the last call.
+    pub(crate) fn take_hurried(&mut self) -> Vec<TransferId> {
+        std::mem::take(&mut self.hurried)
+    }
+
+    /// Drops a repair, or a want whose time has not come, unless a transfer has begun.
+    pub(crate) fn drop_planned(&mut self, hash: ContentHash, now: Instant) {
+        let is_planned = |want: &Want| want.rate.is_some() || want.ready.0 > now;
+        if self.wants.get(&hash).is_some_and(|want| is_planned(want) && want.running.is_empty() && want.waiters.is_empty()) {
+            self.drop_want(hash);
+        }
+    }
+
+    /// Whether there is room for one more want. If necessary, drops the want that pauses longest, which the store names
+    /// again later.
+    fn make_room(&mut self, most: usize, now: Instant) -> bool {
+        if self.wants.len() < most {
+            return true;
+        }
+        let idle = |hash: &ContentHash| self.wants.get(hash).is_some_and(|want| want.running.is_empty() && want.waiters.is_empty());
+        let pausing = self.ready.iter().rev().take_while(|(at, ..)| *at > now).map(|(.., hash)| *hash).find(idle);
+        pausing.is_some_and(|hash| self.drop_want(hash).is_empty())
+    }
+
+    fn begin(&mut self, missing: Missing, candidates: &[NodeId], waiter: Option<ClientCall>, now: Instant) -> bool {
+        let hash = missing.hash;
+        let at = if waiter.is_some() { Instant(0) } else { now };
+        let ready = (at, self.number());
+        self.ready.insert((ready.0, ready.1, hash));
+        let want = Want {
+            missing,
+            claims: VecDeque::new(),
+            candidates: candidates.to_vec(),
+            tried: vec![],
+            running: BTreeSet::new(),
+            ready,
+            pause: FIRST_PAUSE,
+            waiters: waiter.into_iter().collect(),
+            is_cache: false,
+            rate: None,
+        };
+        self.wants.insert(hash, want);
+        true
+    }
+
+    fn number(&mut self) -> u64 {
+        self.next += 1;
+        self.next
+    }
+
+    /// How many payloads are wanted.
+    pub fn count(&self) -> usize {
+        self.wants.len()
+    }
+
+    /// Whether that payload is wanted.
+    pub fn wants(&self, hash: ContentHash) -> bool {
+        self.wants.contains_key(&hash)
+    }
+
+    /// Whether so few wants are on their way or due that the store should be asked for more.
+    pub fn is_short(&self, now: Instant) -> bool {
+        let coming: usize = self.running.values().map(|running| running.hashes.len()).sum();
+        let due = self.ready.iter().take_while(|(at, ..)| *at <= now).take(REFILL_BELOW).count();
+        coming + due + self.blocked.len() < REFILL_BELOW
+    }
+
+    /// The next want that is due.
+    pub fn due(&self, now: Instant) -> Option<Missing> {
+        let (at, _, hash) = self.ready.first()?;
+        if *at <= now { self.wants.get(hash).map(|want| want.missing.clone()) } else { None }
+    }
+
+    /// Chooses the node to ask for a payload that [`Self::due`] named.
+    pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
+        let Some(want) = self.wants.get(&hash) else { return Choice::Nobody };
+        let lane = want.lane();
+        if lane == Lane::Throttled && want.running.len() + 1 >= MAX_THROTTLED {
+            return Choice::AllBusy;
+        }
+        let at_it: Vec<NodeId> = want.running.iter().filter_map(|transfer| self.holder(*transfer)).collect();
+        let candidates: Vec<NodeId> = want.usable(members).filter(|node| !at_it.contains(node)).collect();
+        if let Some(candidate) = candidates.iter().find(|node| self.is_free(members.account(**node), lane)) {
+            return Choice::Holder(*candidate);
+        }
+        if !candidates.is_empty() && want.waiters.is_empty() && at_it.is_empty() {
+            return Choice::AllBusy;
+        }
+        let except: Vec<NodeId> = want.tried.iter().chain(&candidates).chain(&at_it).copied().collect();
+        let strangers = if want.has_asked_strangers() { vec![] } else { members.pick_some(RANDOM_TRIES, &except, rng) };
+        match strangers.iter().copied().find(|stranger| self.is_free(members.account(*stranger), lane)) {
+            Some(stranger) => Choice::Holder(stranger),
+            None if candidates.is_empty() && strangers.is_empty() => Choice::Nobody,
+            None => Choice::AllBusy,
+        }
+    }
+
+    fn is_free(&self, account: NodeId, lane: Lane) -> bool {
+        let in_lane = || self.running.values().filter(|running| running.lane == lane);
+        let from_peer = in_lane().filter(|running| running.account == account).map(|running| running.in_flight).sum();
+        lane.has_room(from_peer, in_lane().map(|running| running.in_flight).sum())
+    }
+
+    /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches others with it.
+    pub fn start(&mut self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Option<Fetch> {
+        let target = members.target(from)?;
+        let (lane, size, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.missing.size, want.rate))?;
+        let hashes = self.batch(hash, from, members, now);
+        let transfer = TransferId(self.number());
+        let mut wants = Vec::with_capacity(hashes.len());
+        for hash in &hashes {
+            if let Some(want) = self.wants.get_mut(hash) {
+                self.ready.remove(&(want.ready.0, want.ready.1, *hash));
+                want.running.insert(transfer);
+                if want.has_room() {
+                    want.ready.0 = now + WIDENING;
+                    self.ready.insert((want.ready.0, want.ready.1, *hash));
+                }
+                wants.push(want.missing.clone());
+            }
+        }
+        let cache = hashes.iter().copied().filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache)).collect();
+        let (account, in_flight) = (members.account(from), lane.in_flight(size));
+        self.running.insert(transfer, Running { from, account, lane, in_flight, hashes: hashes.into_iter().collect() });
+        Some(Fetch { transfer, from: target, wants, cache, rate: rate.filter(|_| lane == Lane::Throttled) })
+    }
+
+    /// The holders of a payload are all busy, so it waits for the end of a transfer.
+    pub fn block(&mut self, hash: ContentHash) {
+        if let Some(want) = self.wants.get(&hash).filter(|want| want.has_room()) {
+            self.ready.remove(&(want.ready.0, want.ready.1, hash));
+            self.blocked.insert(hash);
+        }
+    }
+
+    /// Moves a want that is ready, or may be, to another place in the queue.
+    fn defer(&mut self, hash: ContentHash, until: Instant) {
+        let Some(want) = self.wants.get_mut(&hash) else { return };
+        self.ready.remove(&(want.ready.0, want.ready.1, hash));
+        want.ready.0 = until;
+        self.ready.insert((until, want.ready.1, hash));
+    }
+
+    /// The hash itself and, if its payload is small, other small ones that are due and that `from` may be asked for.
+    fn batch(&self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Vec<ContentHash> {
+        let mut batch = vec![hash];
+        let size = |hash: &ContentHash| self.wants.get(hash).map_or(u64::MAX, |want| want.missing.size);
+        let mut bytes = size(&hash);
+        if bytes > SMALL {
+            return batch;
+        }
+        let looked_at = 4 * MAX_BATCH;
+        for (_, _, other) in self.ready.iter().take_while(|(at, _, _)| *at <= now).take(looked_at) {
+            let Some(want) = self.wants.get(other) else { continue };
+            let fits = bytes.saturating_add(want.missing.size) <= MAX_BATCH_BYTES;
+            if *other != hash && fits && want.may_join(from, members) {
+                bytes += want.missing.size;
+                batch.push(*other);
+            }
+            if batch.len() == MAX_BATCH {
+                break;
+            }
+        }
+        batch
+    }
+
+    /// Every node was asked in vain. The payload is asked for again after a pause, with the size that another record
+    /// claims. Returns the clients that waited in vain. While another transfer is bringing the payload, these are none,
+    /// and the pause only delays the search for a further holder.
+    pub fn pause(&mut self, hash: ContentHash, now: Instant) -> Vec<ClientCall> {
+        let Some(want) = self.wants.get_mut(&hash) else { return vec![] };
+        want.tried.clear();
+        let until = now + want.pause;
+        want.pause = (want.pause * 2).min(LONGEST_PAUSE);
+        let mut waiters = vec![];
+        if want.running.is_empty() {
+            waiters = std::mem::take(&mut want.waiters);
+            if let Some(claim) = want.claims.pop_front() {
+                want.claims.push_back(std::mem::replace(&mut want.missing, claim));
+            }
+        }
+        self.defer(hash, until);
+        waiters
+    }
+
+    /// A wanted payload is asked for with this size next.
+    pub(crate) fn try_next(&mut self, claim: Missing) {
+        if let Some(want) = self.wants.get_mut(&claim.hash) {
+            want.claim(claim, true);
+        }
+    }
+
+    /// A member is live again. Payloads that it may hold, and that no other node is bringing, no longer pause.
+    /// Otherwise, when a partition ends, both sides would wait for pauses that began before it ended.
+    pub fn on_returned(&mut self, id: NodeId, now: Instant) {
+        let pausing = self.ready.iter().rev().take_while(|(at, ..)| *at > now).map(|(.., hash)| *hash);
+        // A repair waits for its turn, not for a holder.
+        let has_waited = |want: &Want| want.rate.is_none() && want.running.is_empty() && want.candidates.contains(&id);
+        for hash in pausing.filter(|hash| self.wants.get(hash).is_some_and(has_waited)).collect::<Vec<_>>() {
+            if let Some(want) = self.wants.get_mut(&hash) {
+                want.pause = FIRST_PAUSE;
+            }
+            self.defer(hash, now);
+        }
+    }
+
+    /// The holder of a running transfer.
+    pub fn holder(&self, transfer: TransferId) -> Option<NodeId> {
+        self.running.get(&transfer).map(|running| running.from)
+    }
+
+    /// A payload of a transfer did not come, or not all of it. The next candidate is asked.
+    pub fn on_failed(&mut self, transfer: TransferId, hash: ContentHash, now: Instant) {
+        let Some(from) = self.holder(transfer) else { return };
+        let Some(want) = self.wants.get_mut(&hash) else { return };
+        if !want.running.remove(&transfer) {
+            return;
+        }
+        want.tried.push(from);
+        if !self.blocked.contains(&hash) {
+            self.defer(hash, now);
+        }
+    }
+
+    /// The transfer is over. What it did not report has failed.
+    pub fn on_ended(&mut self, transfer: TransferId, now: Instant) {
+        let Some(running) = self.running.get(&transfer) else { return };
+        for hash in running.hashes.clone() {
+            self.on_failed(transfer, hash, now);
+        }
+        self.running.remove(&transfer);
+        for hash in std::mem::take(&mut self.blocked) {
+            if let Some(want) = self.wants.get(&hash) {
+                self.ready.insert((want.ready.0, want.ready.1, hash));
+            }
+        }
+    }
+
+    /// The payload is here, or no record names it any more. Returns the clients that waited.
+    pub fn drop_want(&mut self, hash: ContentHash) -> Vec<ClientCall> {
+        let Some(want) = self.wants.remove(&hash) else { return vec![] };
+        self.ready.remove(&(want.ready.0, want.ready.1, hash));
+        self.blocked.remove(&hash);
+        want.waiters
+    }
+
+    /// Drops all wants, because the node stops. Returns the clients that waited.
+    pub fn drop_all(&mut self) -> Vec<ClientCall> {
+        let hashes: Vec<ContentHash> = self.wants.keys().copied().collect();
+        hashes.into_iter().flat_map(|hash| self.drop_want(hash)).collect()
+    }
+
+    /// Whether some transfer is bringing that payload.
+    pub fn is_coming(&self, hash: ContentHash) -> bool {
+        self.wants.get(&hash).is_some_and(|want| !want.running.is_empty())
+    }
+
+    /// When the next want is due.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.ready.first().map(|(at, _, _)| *at)
+    }
+
+    /// Asserts what must hold at all times.
+    pub fn check(&self) {
+        assert!(self.running.len() <= MAX_RUNNING && self.wants.len() <= MAX_WANTS + MAX_WAITERS, "bounded");
+        let open = self.wants.values().filter(|want| want.has_room()).count();
+        assert_eq!(self.ready.len() + self.blocked.len(), open, "who may be asked for is ready, or waits for the end of a transfer");
+        assert!(self.ready.iter().all(|(_, _, hash)| !self.blocked.contains(hash)), "not both");
+        for want in self.wants.values() {
+            let most = if want.missing.size >= PARALLEL_FROM { MAX_HOLDERS } else { 1 };
+            assert!(want.running.len() <= most, "one transfer for a payload, a few for a large one");
+            let holders: BTreeSet<Option<NodeId>> = want.running.iter().map(|transfer| self.holder(*transfer)).collect();
+            assert_eq!(holders.len(), want.running.len(), "each from another holder");
+            assert!(!holders.contains(&None), "each of them runs");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

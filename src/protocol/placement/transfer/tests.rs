@@ -1,0 +1,324 @@
+//! Tests of the choice of holders, and of the limits on transfers.
+
+use rand::SeedableRng;
+
+use super::*;
+use crate::model::ids::{BlobId, PublicKey};
+use crate::model::item::{ItemHasher, KeyHash, RecordKey};
+use crate::model::member::{Member, MemberState};
+use crate::model::record::tests::node;
+
+fn missing(n: u8, size: u64) -> Missing {
+    Missing { hash: ContentHash([n; 32]), size, key: RecordKey { hash: KeyHash(0), blob: BlobId(uuid::Uuid::nil()) } }
+}
+
+fn members(count: u8) -> Membership {
+    let member = |n: u8| Member {
+        id: node(n),
+        address: format!("http://127.0.0.1:{n}"),
+        incarnation: 1,
+        state: MemberState::Alive,
+        key: PublicKey([n; 32]),
+        proof: None,
+    };
+    Membership::new(member(0), (1..=count).map(member).collect(), ItemHasher::new("x"), Instant(0))
+}
+
+fn start(transfers: &mut Transfers, members: &Membership, now: Instant) -> Option<Fetch> {
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    while let Some(due) = transfers.due(now) {
+        match transfers.choose(due.hash, members, &mut rng) {
+            Choice::Holder(from) => {
+                let fetch = transfers.start(due.hash, from, members, now).expect("a member");
+                transfers.check();
+                return Some(fetch);
+            }
+            Choice::AllBusy => transfers.block(due.hash),
+            Choice::Nobody => _ = transfers.pause(due.hash, now),
+        }
+    }
+    transfers.check();
+    None
+}
+
+#[test]
+fn the_likeliest_holder_is_asked_first_then_the_next_then_strangers_then_a_pause() {
+    let members = members(3);
+    let mut transfers = Transfers::default();
+    transfers.want(missing(1, 1 << 30), &[node(2), node(1)], Some(ClientCall(7)), Instant(0));
+    let mut asked = vec![];
+    while let Some(fetch) = start(&mut transfers, &members, Instant(0)) {
+        asked.extend(fetch.from.id);
+        transfers.on_failed(fetch.transfer, ContentHash([1; 32]), Instant(0));
+        transfers.on_ended(fetch.transfer, Instant(0));
+    }
+    assert_eq!(asked, [node(1), node(2), node(3)]);
+    assert_eq!(transfers.deadline(), Some(Instant(0) + FIRST_PAUSE));
+    transfers.want(missing(1, 1 << 30), &[], Some(ClientCall(8)), Instant(10));
+    assert!(start(&mut transfers, &members, Instant(10)).is_some(), "a waiting reader does not wait for the pause");
+}
+
+#[test]
+fn small_payloads_travel_together_and_large_ones_alone() {
+    let members = members(2);
+    let mut transfers = Transfers::default();
+    for n in 0..10 {
+        let holders = [node(if n < 9 { 1 } else { 2 })];
+        transfers.want(missing(n, if n < 8 { 100 } else { SMALL + 1 }), &holders, None, Instant(0));
+    }
+    let sizes: Vec<usize> = std::iter::from_fn(|| start(&mut transfers, &members, Instant(0))).map(|fetch| fetch.wants.len()).collect();
+    assert_eq!(sizes, [8, 1, 1]);
+    assert!(transfers.due(Instant(0)).is_none(), "each payload is fetched once at a time");
+}
+
+/// Starts every transfer that the limits allow.
+fn start_due(transfers: &mut Transfers, members: &Membership) -> Vec<Fetch> {
+    std::iter::from_fn(|| start(transfers, members, Instant(0))).collect()
+}
+
+#[test]
+fn the_size_of_payloads_decides_how_many_are_in_flight_from_one_peer_and_from_all() {
+    for (size, from_one, from_all) in [(100 << 10, 16, 48), (1 << 20, 8, 24), (PART, 2, 6), (PARALLEL_FROM - 1, 2, 6)] {
+        for (peers, expected) in [(1, from_one), (10, from_all)] {
+            let mut transfers = Transfers::default();
+            (0..200).for_each(|n| _ = transfers.want(missing(n, size), &[node(1 + n % peers)], None, Instant(0)));
+            assert_eq!(start_due(&mut transfers, &members(peers)).len(), expected, "{size} bytes from {peers} peers");
+        }
+    }
+}
+
+#[test]
+fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_payloads_do_not_overtake() {
+    let (members, mut transfers) = (members(1), Transfers::default());
+    (0..20).for_each(|n| _ = transfers.want(missing(n, if n == 16 { PART } else { SMALL + 1 }), &[node(1)], None, Instant(0)));
+    let running = start_due(&mut transfers, &members);
+    assert_eq!(transfers.deadline(), None, "the rest waits for an end, not for a time");
+    transfers.drop_want(running[0].wants[0].hash);
+    transfers.on_ended(running[0].transfer, Instant(0));
+    assert_eq!(Vec::from_iter(start_due(&mut transfers, &members).into_iter().flat_map(|fetch| fetch.wants)), [missing(16, PART)]);
+}
+
+#[test]
+fn large_payloads_leave_room_for_smaller_ones_and_for_readers() {
+    let (members, mut transfers) = (members(1), Transfers::default());
+    (0..3).for_each(|n| _ = transfers.want(missing(n, PART + 1), &[node(1)], None, Instant(0)));
+    assert_eq!(start_due(&mut transfers, &members).len(), 2);
+    (3..6).for_each(|n| _ = transfers.want(missing(n, 10), &[node(1)], None, Instant(0)));
+    transfers.want(missing(6, SMALL + 1), &[node(1)], None, Instant(0));
+    transfers.want_as_cache(missing(7, PART + 1), &[node(1)], ClientCall(1), Instant(0));
+    let started = start_due(&mut transfers, &members).into_iter().map(|fetch| (fetch.wants[0].hash.0[0], fetch.wants.len()));
+    assert_eq!(Vec::from_iter(started), [(3, 3), (6, 1), (7, 1)]);
+}
+
+#[test]
+fn a_waiting_reader_comes_first_and_turns_to_strangers() {
+    let members = members(2);
+    let mut transfers = Transfers::default();
+    (0..3).for_each(|n| _ = transfers.want(missing(n, PART), &[node(1)], None, Instant(0)));
+    while start(&mut transfers, &members, Instant(0)).is_some() {}
+    transfers.want(missing(2, PART), &[node(1)], Some(ClientCall(1)), Instant(5));
+    let fetch = start(&mut transfers, &members, Instant(5)).expect("a stranger is free");
+    assert_eq!((fetch.from.id, fetch.wants[0].hash), (Some(node(2)), ContentHash([2; 32])));
+}
+
+#[test]
+fn a_record_that_lies_about_a_size_does_not_keep_the_payload_away() {
+    let members = members(1);
+    let mut transfers = Transfers::default();
+    transfers.want(missing(1, 10), &[node(1)], None, Instant(0));
+    transfers.want(missing(1, 99), &[node(1)], None, Instant(0));
+    let lie = start(&mut transfers, &members, Instant(0)).expect("starts");
+    assert_eq!(lie.wants[0].size, 10);
+    transfers.on_ended(lie.transfer, Instant(0));
+    assert_eq!(start(&mut transfers, &members, Instant(0)), None);
+    let truth = start(&mut transfers, &members, Instant(0) + FIRST_PAUSE).expect("starts again");
+    assert_eq!(truth.wants[0].size, 99);
+}
+
+#[test]
+fn what_a_transfer_does_not_report_is_asked_for_elsewhere() {
+    let members = members(2);
+    let mut transfers = Transfers::default();
+    transfers.want(missing(1, 10), &[node(1)], None, Instant(0));
+    let fetch = start(&mut transfers, &members, Instant(0)).expect("starts");
+    transfers.on_ended(fetch.transfer, Instant(0));
+    let next = start(&mut transfers, &members, Instant(0)).expect("starts again");
+    assert_eq!(next.from.id, Some(node(2)));
+    transfers.drop_want(ContentHash([1; 32]));
+    transfers.on_ended(next.transfer, Instant(0));
+    transfers.check();
+    assert_eq!(transfers.count(), 0);
+}
+
+/// The `n`th of many small payloads.
+fn one_of_many(n: usize) -> Missing {
+    Missing { hash: ContentHash::of(&n.to_be_bytes()), ..missing(0, 10) }
+}
+
+#[test]
+fn strangers_are_asked_for_many_at_once_too() {
+    let members = members(4);
+    let mut transfers = Transfers::default();
+    let gone = node(100);
+    (0..MAX_BATCH).for_each(|n| _ = transfers.want(one_of_many(n), &[gone], None, Instant(0)));
+    let mut asked = vec![];
+    while let Some(fetch) = start(&mut transfers, &members, Instant(0)) {
+        asked.push(fetch.wants.len());
+        transfers.on_ended(fetch.transfer, Instant(0));
+    }
+    assert_eq!(asked, [MAX_BATCH; RANDOM_TRIES]);
+}
+
+#[test]
+fn what_nobody_has_makes_way_for_what_somebody_has() {
+    let members = members(2);
+    let mut transfers = Transfers::default();
+    assert!((0..MAX_WANTS).all(|n| transfers.want(one_of_many(n), &[node(1)], None, Instant(0))));
+    assert!(!transfers.want(one_of_many(MAX_WANTS), &[node(2)], None, Instant(0)), "none of them was tried yet");
+    while let Some(fetch) = start(&mut transfers, &members, Instant(0)) {
+        transfers.on_ended(fetch.transfer, Instant(0));
+    }
+    assert!(transfers.is_short(Instant(0)), "all of them pause");
+    let wanted = one_of_many(MAX_WANTS);
+    assert!(transfers.want(wanted.clone(), &[node(2)], None, Instant(1)));
+    assert_eq!(transfers.count(), MAX_WANTS);
+    assert_eq!(start(&mut transfers, &members, Instant(1)).map(|fetch| fetch.wants), Some(vec![wanted]));
+}
+
+#[test]
+fn a_candidate_that_is_back_is_asked_at_once() {
+    let mut members = members(2);
+    let claim = |members: &Membership, incarnation, state| Member { incarnation, state, ..members.member(node(1)).expect("known").clone() };
+    let dead = claim(&members, 1, MemberState::Dead);
+    members.merge(vec![dead], Instant(0));
+    let mut transfers = Transfers::default();
+    (0..2).for_each(|n| _ = transfers.want(one_of_many(n), &[node(1 + u8::from(n > 0))], None, Instant(0)));
+    while let Some(fetch) = start(&mut transfers, &members, Instant(0)) {
+        transfers.on_ended(fetch.transfer, Instant(0));
+    }
+    let back = claim(&members, 2, MemberState::Alive);
+    members.merge(vec![back], Instant(1));
+    assert_eq!(start(&mut transfers, &members, Instant(1)), None, "it pauses");
+    transfers.on_returned(node(1), Instant(1));
+    let fetch = start(&mut transfers, &members, Instant(1)).expect("the pause is over");
+    assert_eq!((fetch.from.id, fetch.wants), (Some(node(1)), vec![one_of_many(0)]));
+    assert_eq!(start(&mut transfers, &members, Instant(1)), None, "what it is no candidate for pauses on");
+}
+
+/// Starts what can be started now and a while later, again and again.
+fn start_all(transfers: &mut Transfers, members: &Membership, from: Instant) -> Vec<Fetch> {
+    let times = (0..10_u32).map(|n| from + WIDENING * n);
+    times.flat_map(|now| std::iter::from_fn(|| start(transfers, members, now)).collect::<Vec<_>>()).collect()
+}
+
+#[test]
+fn a_large_payload_comes_from_several_holders_at_once_and_a_smaller_one_from_one() {
+    let members = members(6);
+    for (size, most) in [(PARALLEL_FROM - 1, 1), (PARALLEL_FROM, MAX_HOLDERS)] {
+        let mut transfers = Transfers::default();
+        transfers.want(missing(1, size), &[node(2), node(1)], None, Instant(0));
+        assert_eq!(std::iter::from_fn(|| start(&mut transfers, &members, Instant(0))).count(), 1, "one at first");
+        let fetches = start_all(&mut transfers, &members, Instant(0) + WIDENING);
+        assert_eq!(1 + fetches.len(), most);
+        let mut holders: BTreeSet<NodeId> = fetches.iter().filter_map(|fetch| fetch.from.id).collect();
+        holders.insert(node(1));
+        assert_eq!(holders.len(), most, "each from another, the likely ones among them");
+        assert!(most == 1 || holders.contains(&node(2)));
+    }
+}
+
+#[test]
+fn a_holder_that_fails_leaves_the_others_at_it_and_the_first_that_says_it_is_here_ends_the_want() {
+    let members = members(6);
+    let hash = ContentHash([1; 32]);
+    let mut transfers = Transfers::default();
+    transfers.want(missing(1, PARALLEL_FROM), &[node(1)], Some(ClientCall(7)), Instant(0));
+    let fetches = start_all(&mut transfers, &members, Instant(0));
+    assert_eq!(fetches.len(), MAX_HOLDERS);
+    let later = Instant(5_000_000);
+    transfers.on_failed(fetches[0].transfer, hash, later);
+    transfers.on_ended(fetches[0].transfer, later);
+    let next = start(&mut transfers, &members, later).expect("another is asked in its place");
+    assert!(fetches.iter().all(|fetch| fetch.from.id != next.from.id));
+    assert_eq!(transfers.drop_want(hash), [ClientCall(7)]);
+    for fetch in fetches.iter().skip(1).chain([&next]) {
+        transfers.on_ended(fetch.transfer, later);
+        transfers.check();
+    }
+    assert_eq!(transfers.count(), 0);
+    assert_eq!(transfers.deadline(), None);
+}
+
+#[test]
+fn while_somebody_brings_it_nobody_is_told_that_there_is_no_holder() {
+    let members = members(2);
+    let mut transfers = Transfers::default();
+    transfers.want(missing(1, PARALLEL_FROM), &[node(1)], Some(ClientCall(7)), Instant(0));
+    let fetches = start_all(&mut transfers, &members, Instant(0));
+    assert_eq!(fetches.len(), 2);
+    let absent = &fetches[1];
+    transfers.on_failed(absent.transfer, ContentHash([1; 32]), Instant(1));
+    transfers.on_ended(absent.transfer, Instant(1));
+    assert_eq!(start(&mut transfers, &members, Instant(1)), None);
+    assert!(transfers.is_coming(ContentHash([1; 32])));
+    let again = Instant(1) + LONGEST_PAUSE;
+    assert_eq!(start(&mut transfers, &members, again).and_then(|fetch| fetch.from.id), absent.from.id, "it may hold it by now");
+    assert_eq!(transfers.drop_want(ContentHash([1; 32])), [ClientCall(7)], "who waits still waits");
+}
+
+#[test]
+fn a_payload_that_many_hold_leaves_room_for_others() {
+    let members = members(20);
+    let mut transfers = Transfers::default();
+    transfers.want(missing(1, PARALLEL_FROM), &[], None, Instant(0));
+    assert_eq!(start_all(&mut transfers, &members, Instant(0)).len(), MAX_HOLDERS);
+    let holders: Vec<NodeId> = (1..=20).map(node).collect();
+    transfers.want(missing(2, PARALLEL_FROM), &holders, None, Instant(1));
+    transfers.want(missing(3, PARALLEL_FROM), &holders, None, Instant(1));
+    let started: Vec<ContentHash> =
+        std::iter::from_fn(|| start(&mut transfers, &members, Instant(1))).map(|fetch| fetch.wants[0].hash).collect();
+    assert_eq!(started, [ContentHash([2; 32]), ContentHash([3; 32])]);
+}
+
+#[test]
+fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttled() {
+    let (members, mut transfers, rate) = (members(5), Transfers::default(), NonZeroU64::MIN);
+    let rates =
+        |transfers: &mut Transfers| Vec::from_iter(std::iter::from_fn(|| start(transfers, &members, Instant(0))).map(|fetch| fetch.rate));
+    for (n, holder) in (0..).zip([1, 1, 2, 3, 4, 5]) {
+        assert!(transfers.want_as_repair(missing(n, SMALL + 1), &[node(holder)], rate, Instant(0)));
+    }
+    assert_eq!(rates(&mut transfers), [Some(rate); MAX_THROTTLED]);
+    transfers.want(missing(1, SMALL + 1), &[node(1)], None, Instant(0));
+    transfers.want_as_repair(missing(9, SMALL), &[node(1)], rate, Instant(0));
+    assert_eq!(rates(&mut transfers), [None, None], "both come from a peer that sends a repair");
+
+    let (running, waiting) = (ContentHash([0; 32]), ContentHash([5; 32]));
+    [running, waiting].into_iter().for_each(|hash| transfers.drop_planned(hash, Instant(0)));
+    assert!(transfers.wants(running) && !transfers.wants(waiting));
+}
+
+#[test]
+fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
+    let (members, mut transfers, payload) = (members(4), Transfers::default(), missing(1, PARALLEL_FROM));
+    transfers.want_as_repair(payload.clone(), &[1, 2, 3, 4].map(node), NonZeroU64::MIN, Instant(0));
+    let running: Vec<_> =
+        (0..4).filter_map(|n| start(&mut transfers, &members, Instant(0) + WIDENING * n)).map(|fetch| fetch.transfer).collect();
+    assert_eq!((running.len(), transfers.take_hurried()), (MAX_THROTTLED - 1, vec![]));
+    transfers.want(payload, &[], None, Instant(0) + WIDENING * 4);
+    assert_eq!(transfers.take_hurried(), running);
+    transfers.check();
+}
+
+#[test]
+fn repairs_keep_their_turns_when_uploads_come_and_members_return() {
+    let mut transfers = Transfers::default();
+    let numbered = |n: usize| Missing { hash: ContentHash::of(&n.to_be_bytes()), ..missing(0, SMALL) };
+    let plan = |n: &usize| transfers.want_as_repair(numbered(*n), &[node(1)], NonZeroU64::MIN, Instant(*n as u64));
+    let planned: Vec<_> = (1..=MAX_WANTS).filter(plan).collect();
+    assert!(planned.len() > MAX_WANTS / 2);
+    transfers.on_returned(node(1), Instant(0));
+    assert_eq!(transfers.deadline(), Some(Instant(1)));
+    assert!((0..=u8::MAX).all(|n| transfers.want(missing(n, SMALL), &[node(1)], None, Instant(0))));
+    assert!(planned.iter().all(|n| transfers.wants(numbered(*n).hash)));
+}

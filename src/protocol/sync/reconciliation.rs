@@ -1,0 +1,305 @@
+//! Reconciliation: two nodes whose roots differ find out where, at a cost that follows the difference, and give each
+//! other what is missing.
+//!
+//! The answer to an exchange carries the peer's root and the first cells of its sketch ([`crate::model::sketch`]). Then the
+//! initiator asks for more, step by step. It takes each step only if the one before was not enough:
+//!
+//! 1. more cells of the same sketch; the counts in the first cells tell how large the difference is, and so how many it
+//!    needs;
+//! 2. the roots of the 256 partitions, and sketches of those that differ, made at that moment;
+//! 3. the items themselves of a partition for which a sketch is not enough.
+//!
+//! A node that lacks most of a peer's records takes a snapshot first ([`crate::sync::snapshot`]).
+//!
+//! Then it asks for records and gives records, in pages, several calls at a time. If the record that came differs from
+//! the record here after merging, the merged one is given back. So a blob that changed on both sides travels once each
+//! way, and one that changed on one side travels once.
+//!
+//! What must hold:
+//!
+//! 1. A node runs at most one reconciliation as initiator, with at most [`MAX_CALLS_AT_ONCE`] calls under way,
+//!    [`MAX_CALLS`] in all, and [`MAX_FOUND`] records found.
+//! 2. Cells are subtracted only from cells of one instant each: the peer's are kept under the number of its answer, and
+//!    this node's are as they were when that answer came. A decoding that ends in a contradiction is counted, so where
+//!    differences are small the counter reveals a node that breaks this rule.
+//! 3. A sketch is only a reason to ask and to give. Records are merged, never replaced, so a wrong decoding costs a
+//!    retry and nothing else.
+//! 4. Every step but the last may fail to decode. The last cannot, so two nodes that keep talking become equal.
+//! 5. If a reconciliation has found everything and waits long for a few last records, it gives way to one with another
+//!    peer. Otherwise one lost message would hold these records up for the timeout of a large call, while another peer
+//!    could give them at once. Records that come late are merged all the same.
+
+mod finding;
+mod serving;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::io::Counters;
+use crate::model::calls::Target;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::item::{KeyHash, RecordKey};
+use crate::model::sketch::{Cell, Side};
+use crate::model::summary::Root;
+use crate::model::time::Instant;
+use crate::planted::{Bug, is_planted};
+use crate::store::Store;
+use crate::sync::records::Records;
+use crate::sync::spread::MAX_PUSHED_ON;
+use crate::wire::{self, Answer, RecordsAnswer, RecordsRequest, Request};
+
+use finding::{Finding, Search, SearchKind};
+pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of, sketches_of};
+
+/// Most calls of one reconciliation: enough for a million items and as many records in pages.
+pub const MAX_CALLS: u32 = 4096;
+/// Most calls of a reconciliation under way at once.
+pub const MAX_CALLS_AT_ONCE: usize = 4;
+/// Most records found in one reconciliation: 2 MiB of key hashes. The next reconciliation finds the others.
+pub const MAX_FOUND: usize = 1 << 18;
+
+/// A node that has waited so long for at most [`MAX_PUSHED_ON`] records may ask another peer. A guess: what a call
+/// takes to the other end of the world, and some. It must be over when the next exchange begins.
+const GIVES_WAY: Duration = Duration::from_millis(500);
+
+/// The call that an answer belongs to, and the reconciliation of that call.
+#[derive(Debug, Clone)]
+pub struct ReconciliationStep {
+    session: u64,
+    asked: AskedRecords,
+}
+
+#[derive(Debug, Clone)]
+enum AskedRecords {
+    Search(Search),
+    Records(Vec<KeyHash>),
+}
+
+#[derive(Debug)]
+struct Session {
+    number: u64,
+    peer: Target,
+    finding: Finding,
+    ask: VecDeque<KeyHash>,
+    give: VecDeque<KeyHash>,
+    /// Calls under way.
+    open: usize,
+    calls: u32,
+    /// How many differences it found.
+    differences: usize,
+    begun: Instant,
+    /// When it last made a call.
+    asked: Instant,
+    /// The records it brought that changed something, as long as they are few enough to be pushed on.
+    brought: Vec<RecordKey>,
+}
+
+/// The reconciliation that this node runs as initiator.
+#[derive(Debug, Default)]
+pub struct Reconciliation {
+    session: Option<Session>,
+    sessions: u64,
+}
+
+impl Reconciliation {
+    /// Whether this node has no use for a peer's cells now.
+    pub fn is_occupied(&self, now: Instant) -> bool {
+        self.session.is_some() && !self.gives_way(now)
+    }
+
+    /// Whether the reconciliation under way has waited long for few records.
+    pub fn gives_way(&self, now: Instant) -> bool {
+        self.session.as_ref().is_some_and(|session| {
+            let few = session.finding.is_over() && session.differences <= MAX_PUSHED_ON;
+            few && session.open > 0 && now.since(session.asked) >= GIVES_WAY
+        })
+    }
+
+    /// Begins with a peer whose root differs. `cells` are the first ones of the sketch that the peer keeps under the
+    /// number `sketch`.
+    ///
+    /// This node's own side is frozen here.
+    pub fn begin<S: Store>(
+        &mut self,
+        peer: Target,
+        theirs: Root,
+        (sketch, cells): (u32, &[Cell]),
+        records: &Records<S>,
+        now: Instant,
+        counters: &mut Counters,
+    ) {
+        if self.session.is_some() {
+            return;
+        }
+        self.sessions += 1;
+        counters.reconciliations += 1;
+        let mut session = Session {
+            number: self.sessions,
+            peer,
+            finding: Finding::new(theirs, sketch, records.summary()),
+            ask: VecDeque::new(),
+            give: VecDeque::new(),
+            open: 0,
+            calls: 0,
+            differences: 0,
+            begun: now,
+            asked: now,
+            brought: vec![],
+        };
+        let found = session.finding.on_cells(cells, counters);
+        session.found(found, counters);
+        self.session = Some(session);
+    }
+
+    /// How long the reconciliation under way has taken.
+    pub(crate) fn age(&self, now: Instant) -> Duration {
+        self.session.as_ref().map_or(Duration::ZERO, |session| now.since(session.begun))
+    }
+
+    /// The peer of the reconciliation under way.
+    pub fn peer(&self) -> Option<NodeId> {
+        self.session.as_ref().and_then(|session| session.peer.id)
+    }
+
+    /// The next call, if one can be made now.
+    pub fn next_call<S: Store>(
+        &mut self,
+        records: &Records<S>,
+        now: Instant,
+        counters: &mut Counters,
+    ) -> Result<Option<(Target, Request, ReconciliationStep)>, StoreFault> {
+        let Some(session) = &mut self.session else { return Ok(None) };
+        if session.open >= MAX_CALLS_AT_ONCE || session.calls >= MAX_CALLS {
+            return Ok(None);
+        }
+        let (request, asked) = if let Some(search) = session.finding.next() {
+            (session.finding.request(&search), AskedRecords::Search(search))
+        } else if session.ask.is_empty() && session.give.is_empty() {
+            return Ok(None);
+        } else {
+            session.page(records)?
+        };
+        session.asked = now;
+        session.open += 1;
+        session.calls += 1;
+        counters.reconciliation_calls += 1;
+        Ok(Some((session.peer.clone(), request, ReconciliationStep { session: session.number, asked })))
+    }
+
+    /// The peer answered a question about its set. Returns whether the answer fits the question.
+    pub fn on_told<S: Store>(
+        &mut self,
+        step: &ReconciliationStep,
+        answer: Answer,
+        records: &Records<S>,
+        counters: &mut Counters,
+    ) -> Result<bool, StoreFault> {
+        let Some(session) = self.session.as_mut().filter(|session| session.number == step.session) else { return Ok(true) };
+        session.open -= 1;
+        if is_planted(Bug::CellsOfTwoInstants) {
+            session.finding.freeze_anew(records.summary());
+        }
+        let AskedRecords::Search(Search { kind, partitions }) = &step.asked else { return Ok(false) };
+        let found = match (*kind, answer) {
+            (SearchKind::Cells { to }, Answer::Cells(answer)) if session.finding.length() + answer.cells.len() == to => {
+                session.finding.on_cells(&answer.cells, counters)
+            }
+            (SearchKind::Partitions, Answer::Partitions(answer)) => {
+                session.finding.on_partitions(&answer.roots, records.summary().partitions());
+                vec![]
+            }
+            (SearchKind::Sketches { cells }, Answer::Sketches(answer)) if answer.cells.len().is_multiple_of(cells) => {
+                session.finding.on_sketches(partitions, cells, &answer.cells, records, counters)?
+            }
+            (SearchKind::Items { from }, Answer::Items(answer)) => {
+                session.finding.on_items(partitions, from, &answer, records, counters)?
+            }
+            _ => return Ok(false),
+        };
+        session.found(found, counters);
+        Ok(true)
+    }
+
+    /// The peer gave records, and merging them changed the records of `changed`. Returns whether the peer was asked for
+    /// records.
+    pub fn on_records<S: Store>(
+        &mut self,
+        step: &ReconciliationStep,
+        answer: &RecordsAnswer,
+        changed: &[RecordKey],
+        records: &Records<S>,
+    ) -> Result<bool, StoreFault> {
+        let Some(session) = self.session.as_mut().filter(|session| session.number == step.session) else { return Ok(true) };
+        session.open -= 1;
+        let AskedRecords::Records(asked) = &step.asked else { return Ok(false) };
+        // At least one key hash counts as seen. Otherwise a peer that looks at none would be asked for ever.
+        let (seen, later) = asked.split_at(answer.seen.max(1).min(asked.len()));
+        later.iter().rev().for_each(|hash| session.ask.push_front(*hash));
+        for hash in seen {
+            for key in records.keys(*hash)? {
+                let came = answer.give.iter().find(|entry| entry.id == key.blob);
+                let ours = records.record(key)?;
+                if came.is_none_or(|entry| entry.versions != ours) {
+                    session.give.push_back(*hash);
+                }
+            }
+        }
+        let room = (MAX_PUSHED_ON + 1).saturating_sub(session.brought.len());
+        session.brought.extend(changed.iter().take(room));
+        Ok(true)
+    }
+
+    /// Whether the reconciliation under way has nothing more to ask and nothing to wait for.
+    pub fn is_over(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| {
+            let idle = session.finding.is_over() && session.ask.is_empty() && session.give.is_empty();
+            session.open == 0 && (idle || session.calls >= MAX_CALLS)
+        })
+    }
+
+    /// Whether that call belongs to the reconciliation under way.
+    pub fn is_current(&self, step: &ReconciliationStep) -> bool {
+        self.session.as_ref().is_some_and(|session| session.number == step.session)
+    }
+
+    /// Ends the reconciliation. Returns the records to push on: all that it brought, if they were few.
+    pub fn end(&mut self) -> Vec<RecordKey> {
+        self.session.take().map(|session| session.brought).filter(|brought| brought.len() <= MAX_PUSHED_ON).unwrap_or_default()
+    }
+
+    /// Asserts what must hold at all times.
+    pub fn check(&self) {
+        let Some(session) = &self.session else { return };
+        assert!(session.open <= MAX_CALLS_AT_ONCE && session.calls <= MAX_CALLS, "no more calls are made than said");
+        // One more answer may exceed the bound.
+        assert!(session.ask.len() <= 2 * MAX_FOUND && session.give.len() <= 2 * MAX_FOUND, "the queues are bounded");
+    }
+}
+
+impl Session {
+    /// Queues what was found. A record that both sides have in different states is asked for, and given back if it
+    /// differs after that.
+    fn found(&mut self, found: Vec<(KeyHash, Side)>, counters: &mut Counters) {
+        counters.differences_found += found.len() as u64;
+        self.differences += found.len();
+        let mut theirs: Vec<KeyHash> = found.iter().filter(|(_, side)| *side == Side::Theirs).map(|(hash, _)| *hash).collect();
+        theirs.sort_unstable();
+        theirs.dedup();
+        let ours = found.iter().filter(|(hash, side)| *side == Side::Ours && theirs.binary_search(hash).is_err());
+        self.give.extend(ours.map(|(hash, _)| *hash));
+        self.ask.extend(theirs);
+        if self.ask.len() + self.give.len() >= MAX_FOUND {
+            self.finding.give_up();
+        }
+    }
+
+    /// The next page: the records to give, read now, and the key hashes to ask for.
+    fn page<S: Store>(&mut self, records: &Records<S>) -> Result<(Request, AskedRecords), StoreFault> {
+        let page = records_of(self.give.make_contiguous(), records)?;
+        self.give.drain(..page.seen);
+        let ask: Vec<KeyHash> = self.ask.drain(..self.ask.len().min(wire::MAX_RECORDS)).collect();
+        let last = self.open == 0 && self.give.is_empty() && self.ask.is_empty() && self.finding.is_over();
+        Ok((Request::Records(RecordsRequest { give: page.give, ask: ask.clone(), last }), AskedRecords::Records(ask)))
+    }
+}

@@ -1,0 +1,254 @@
+//! How a node answers the peers that reconcile with it, and how many of them it serves at once.
+//!
+//! 1. At most [`MAX_SERVED`] peers have a place. A peer gives its place up when it is done, and loses it when it begins
+//!    anew. Another peer may take the place after [`PATIENCE`] of idleness.
+//! 2. The cells of one number are those of one instant: the sketch is copied when the place is given.
+//! 3. Half of the places are for peers that this node has met. A stranger can get one of the others.
+//! 4. An answer reads [`MAX_SCANNED`] items at most, so that the core never stalls.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::io::Refusal;
+use crate::model::error::StoreFault;
+use crate::model::ids::NodeId;
+use crate::model::item::{Item, KeyHash, RecordKey, first_key, next_key};
+use crate::model::record::record_size;
+use crate::model::sketch::{Cell, Sketch};
+use crate::model::time::Instant;
+use crate::store::Store;
+use crate::sync::records::Records;
+use crate::wire::{
+    self, CellsAnswer, CellsRequest, ItemsAnswer, ItemsRequest, RecordEntry, RecordsAnswer, SketchesAnswer, SketchesRequest,
+};
+
+/// Most reconciliations served at once. Each keeps a sketch of 128 KiB.
+pub const MAX_SERVED: usize = 4;
+/// If a peer does not use its place for so long, another peer may take it. A call and its answer travel in less.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+/// Most items read for one answer: about 50 ms of a core's time.
+pub(super) const MAX_SCANNED: usize = 65_536;
+
+/// How many items a scan takes from the store at a time.
+const SCAN_PAGE: usize = 1024;
+/// The refusal for a peer that finds no place. It says when to come back.
+pub const BUSY: Refusal = Refusal::Busy { retry_after: 1 };
+
+#[derive(Debug)]
+struct PeerPlace {
+    number: u32,
+    /// Whether this node had met the peer when it came.
+    met: bool,
+    /// The sketch as it was when the place was given; `None` if the peer needs none.
+    sketch: Option<Sketch>,
+    used: Instant,
+}
+
+/// The peers that reconcile with this node.
+#[derive(Debug, Default)]
+pub struct Served {
+    places: BTreeMap<NodeId, PeerPlace>,
+}
+
+impl Served {
+    /// A peer begins. If there is a place, a copy of the sketch is kept for the peer under that number. Returns whether
+    /// there was one.
+    pub fn open(&mut self, (peer, met): (NodeId, bool), number: u32, sketch: &Sketch, now: Instant) -> bool {
+        self.close(peer);
+        let free = self.make_room(met, now);
+        if free {
+            self.places.insert(peer, PeerPlace { number, met, sketch: Some(sketch.clone()), used: now });
+        }
+        free
+    }
+
+    /// A peer goes on, or asks for something that needs no kept sketch.
+    pub fn enter(&mut self, (peer, met): (NodeId, bool), now: Instant) -> Result<(), Refusal> {
+        if let Some(place) = self.places.get_mut(&peer) {
+            place.used = now;
+            return Ok(());
+        }
+        if !self.make_room(met, now) {
+            return Err(BUSY);
+        }
+        self.places.insert(peer, PeerPlace { number: 0, met, sketch: None, used: now });
+        Ok(())
+    }
+
+    /// Cells of the sketch kept under that number.
+    pub fn cells(&mut self, peer: NodeId, request: &CellsRequest, now: Instant) -> Result<CellsAnswer, Refusal> {
+        let place = self.places.get_mut(&peer).filter(|place| place.number == request.sketch).ok_or(BUSY)?;
+        place.used = now;
+        let cells = place.sketch.as_ref().and_then(|sketch| sketch.cells().get(request.from..request.to)).ok_or(BUSY)?;
+        Ok(CellsAnswer { cells: cells.to_vec() })
+    }
+
+    /// A peer is done.
+    pub fn close(&mut self, peer: NodeId) {
+        self.places.remove(&peer);
+    }
+
+    fn make_room(&mut self, met: bool, now: Instant) -> bool {
+        // A stranger can take a place only from another stranger.
+        let of_its_kind = |place: &PeerPlace| met || !place.met;
+        let most = if met { MAX_SERVED } else { MAX_SERVED / 2 };
+        let is_full = |places: &BTreeMap<NodeId, PeerPlace>| {
+            places.len() >= MAX_SERVED || places.values().filter(|place| of_its_kind(place)).count() >= most
+        };
+        if is_full(&self.places) {
+            let longest = self.places.iter().filter(|(_, place)| of_its_kind(place)).min_by_key(|(_, place)| place.used);
+            let idle = longest.filter(|(_, place)| now.since(place.used) >= PATIENCE).map(|(peer, _)| *peer);
+            idle.into_iter().for_each(|peer| self.close(peer));
+        }
+        !is_full(&self.places)
+    }
+
+    /// Asserts what must hold at all times.
+    pub fn check(&self) {
+        assert!(self.places.len() <= MAX_SERVED, "no more reconciliations are served than said");
+    }
+}
+
+/// Sketches of the first of the partitions asked for, as many as may be read at once.
+pub fn sketches_of<S: Store>(request: &SketchesRequest, records: &Records<S>) -> Result<SketchesAnswer, StoreFault> {
+    let (mut cells, mut scanned): (Vec<Cell>, u64) = (Vec::new(), 0);
+    for partition in &request.partitions {
+        scanned = scanned.saturating_add(records.summary().partitions()[usize::from(*partition)].count);
+        if scanned > MAX_SCANNED as u64 {
+            break;
+        }
+        cells.extend(sketch_of(*partition, request.cells, records)?.cells());
+    }
+    Ok(SketchesAnswer { cells })
+}
+
+/// A sketch of one partition as it is now.
+pub(super) fn sketch_of<S: Store>(partition: u8, length: usize, records: &Records<S>) -> Result<Sketch, StoreFault> {
+    let mut sketch = Sketch::new(records.summary().sketch().hasher().clone(), length);
+    for item in scan(KeyHash::first_of(partition), partition, usize::MAX, records)?.items {
+        sketch.insert(item.bits());
+    }
+    Ok(sketch)
+}
+
+/// A page of the items of those partitions.
+pub fn items_of<S: Store>(request: &ItemsRequest, records: &Records<S>) -> Result<ItemsAnswer, StoreFault> {
+    let mut answer = scan_all(&request.partitions, KeyHash(request.from.unwrap_or(0)), records)?;
+    answer.items.sort_unstable();
+    Ok(answer)
+}
+
+/// The items of those partitions from `from` on, as many as a message may carry.
+pub(super) fn scan_all<S: Store>(partitions: &[u8], from: KeyHash, records: &Records<S>) -> Result<ItemsAnswer, StoreFault> {
+    let mut items = Vec::new();
+    for partition in partitions.iter().filter(|partition| **partition >= from.partition()) {
+        let limit = wire::MAX_ITEMS.saturating_sub(items.len());
+        let found = scan(KeyHash::first_of(*partition).max(from), *partition, limit, records)?;
+        items.extend(found.items);
+        if found.next.is_some() {
+            return Ok(ItemsAnswer { items, next: found.next });
+        }
+    }
+    Ok(ItemsAnswer { items, next: None })
+}
+
+/// The items of one partition from `from` on, which lies in it; `limit` at most.
+fn scan<S: Store>(from: KeyHash, partition: u8, limit: usize, records: &Records<S>) -> Result<ItemsAnswer, StoreFault> {
+    let mut items: Vec<Item> = Vec::new();
+    let mut start = Some(first_key(from));
+    while let Some(key) = start {
+        let page = records.items(key, SCAN_PAGE)?;
+        start = if page.len() < SCAN_PAGE { None } else { page.last().and_then(|(key, _)| next_key(*key)) };
+        for (_, item) in page {
+            if item.key.partition() != partition {
+                return Ok(ItemsAnswer { items, next: None });
+            }
+            // Items of one key hash stay together. Otherwise the next page would begin in their middle.
+            if items.len() >= limit && items.last().is_none_or(|last| last.key != item.key) {
+                return Ok(ItemsAnswer { items, next: Some(item.key.0) });
+            }
+            items.push(item);
+        }
+    }
+    Ok(ItemsAnswer { items, next: None })
+}
+
+/// Takes records from the front of `keys` until a message is full. Skips those that may not leave yet.
+pub fn fill<S: Store>(keys: &mut VecDeque<RecordKey>, records: &Records<S>) -> Result<Vec<RecordEntry>, StoreFault> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    while let Some(key) = keys.front() {
+        if let Some(record) = records.shareable(*key)? {
+            let entry = RecordEntry { id: key.blob, versions: record };
+            bytes += record_size(&entry.versions);
+            if entries.len() == wire::MAX_RECORDS || bytes > wire::RECORDS_BUDGET && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry);
+        }
+        keys.pop_front();
+    }
+    Ok(entries)
+}
+
+/// The records of those key hashes as they are now: as many as fit into a message, in the order asked.
+pub fn records_of<S: Store>(ask: &[KeyHash], records: &Records<S>) -> Result<RecordsAnswer, StoreFault> {
+    let (mut give, mut bytes, mut seen) = (Vec::new(), 0, 0);
+    for hash in ask.iter().take(wire::MAX_RECORDS) {
+        let mut keys: VecDeque<RecordKey> = records.keys(*hash)?.into();
+        let entries = fill(&mut keys, records)?;
+        bytes += entries.iter().map(|entry| record_size(&entry.versions)).sum::<usize>();
+        if give.len() + entries.len() > wire::MAX_RECORDS || bytes > wire::RECORDS_BUDGET && !give.is_empty() {
+            break;
+        }
+        give.extend(entries);
+        seen += 1;
+    }
+    Ok(RecordsAnswer { give, seen })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::record::tests::node;
+    use crate::model::sketch::tests::sketch;
+
+    const SECOND: u64 = 1_000_000;
+
+    #[test]
+    fn the_cells_of_a_number_are_those_of_one_instant() {
+        let (mut served, mut kept) = (Served::default(), sketch(64, [1, 2]));
+        assert!(served.open((node(1), true), 7, &kept, Instant(0)));
+        let before = kept.clone();
+        kept.insert(3);
+        let request = CellsRequest { sketch: 7, from: 8, to: 64 };
+        assert_eq!(served.cells(node(1), &request, Instant(0)), Ok(CellsAnswer { cells: before.cells()[8..].to_vec() }));
+        assert_eq!(served.cells(node(1), &CellsRequest { sketch: 8, ..request }, Instant(0)), Err(BUSY), "of another number");
+        assert_eq!(served.cells(node(2), &request, Instant(0)), Err(BUSY), "somebody else's");
+        assert_eq!(served.cells(node(1), &CellsRequest { to: 65, ..request }, Instant(0)), Err(BUSY), "beyond the end");
+        assert!(served.open((node(1), true), 9, &kept, Instant(0)));
+        assert_eq!(served.cells(node(1), &request, Instant(0)), Err(BUSY), "it began anew");
+    }
+
+    #[test]
+    fn a_fifth_waits_until_a_place_is_free_or_idle() {
+        let (mut served, kept) = (Served::default(), sketch(64, []));
+        (1..5).for_each(|n| assert!(served.open((node(n), true), 1, &kept, Instant(0))));
+        assert!(!served.open((node(5), true), 1, &kept, Instant(SECOND)));
+        assert_eq!(served.enter((node(5), true), Instant(SECOND)), Err(BUSY));
+        served.close(node(2));
+        assert!(served.open((node(5), true), 1, &kept, Instant(SECOND)));
+        assert_eq!(served.enter((node(1), true), Instant(SECOND)), Ok(()));
+        assert!(served.open((node(6), true), 1, &kept, Instant(2 * SECOND)), "3 was idle for 2 s");
+        let request = CellsRequest { sketch: 1, from: 0, to: 1 };
+        assert_eq!(served.cells(node(3), &request, Instant(2 * SECOND)), Err(BUSY));
+    }
+
+    #[test]
+    fn strangers_leave_half_of_the_places_to_those_that_were_met() {
+        let (mut served, now) = (Served::default(), Instant(0));
+        assert_eq!([1, 2, 3].map(|n| served.enter((node(n), false), now).is_ok()), [true, true, false]);
+        assert_eq!([4, 5, 6].map(|n| served.enter((node(n), true), now).is_ok()), [true, true, false]);
+        assert_eq!(served.enter((node(7), false), Instant(2 * SECOND)), Ok(()), "a stranger was idle");
+        assert!(served.places.contains_key(&node(4)) && served.places.contains_key(&node(5)));
+    }
+}

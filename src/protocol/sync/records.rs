@@ -1,0 +1,205 @@
+//! The records as the core sees them: the committed ones, overlaid with the changes that it has asked to persist.
+//!
+//! 1. A read sees every change that was made here, persisted or not.
+//! 2. The summary is that of the overlaid set after every change.
+//! 3. A record with an unpersisted version of this node's own does not leave this node.
+//!
+//! The overlay holds at most [`MAX_PENDING`] records. Beyond that, this node refuses clients' writes as busy and leaves
+//! peers' records for the next exchange.
+
+use std::collections::BTreeMap;
+
+use crate::model::calls::Token;
+use crate::model::error::StoreFault;
+use crate::model::ids::{BlobId, ContentHash};
+use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key};
+use crate::model::record::Record;
+use crate::model::summary::Summary;
+use crate::planted::{Bug, is_planted};
+use crate::store::Store;
+
+/// Most records whose persisting is under way at once: two full batches of the node's writer, one being committed and
+/// one behind it. The keys of a batch are scattered over the indexes, so in a larger batch more of them share a page
+/// that is written. With still more records, a client's write would wait long.
+pub const MAX_PENDING: usize = 32_768;
+
+#[derive(Debug)]
+struct Pending {
+    record: Record,
+    state: StateHash,
+    /// The last persist that carries this record.
+    token: Token,
+    /// Whether a version of this node's own is among the unpersisted changes.
+    own: bool,
+}
+
+/// The record set of a node.
+#[derive(Debug)]
+pub struct Records<S> {
+    store: S,
+    hasher: ItemHasher,
+    pending: BTreeMap<RecordKey, Pending>,
+    /// Room in the overlay that is reserved for records under way.
+    reserved: usize,
+    summary: Summary,
+}
+
+/// Records in the order of their keys.
+#[derive(Debug)]
+pub struct Page {
+    /// The records.
+    pub records: Vec<(RecordKey, Record)>,
+    /// The last key looked at, if more records may follow it.
+    pub next: Option<RecordKey>,
+}
+
+impl<S: Store> Records<S> {
+    /// Opens the record set of a store. Counts its items once.
+    pub fn open(store: S, hasher: ItemHasher) -> Result<Self, StoreFault> {
+        let summary = store.count(hasher.sketch())?;
+        Ok(Self { store, hasher, pending: BTreeMap::new(), reserved: 0, summary })
+    }
+
+    /// The committed state below the overlay.
+    pub fn store(&self) -> &S {
+        &self.store
+    }
+
+    /// The summary that exchanges compare.
+    pub fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    /// The key of the record of `blob`.
+    pub fn key(&self, blob: BlobId) -> RecordKey {
+        self.hasher.key(blob)
+    }
+
+    /// How many records the overlay holds, with those that room is reserved for.
+    pub fn taken(&self) -> usize {
+        self.pending.len() + self.reserved
+    }
+
+    /// How many more changes fit for now.
+    pub fn room(&self) -> usize {
+        MAX_PENDING.saturating_sub(self.taken())
+    }
+
+    /// Reserves room for so many records. This replaces the previous reservation.
+    pub fn reserve(&mut self, records: usize) {
+        self.reserved = records;
+    }
+
+    /// Whether the disk has room for so many records from others, behind those that wait for it already.
+    pub fn has_room_on_disk(&self, records: usize) -> bool {
+        self.store.has_room(self.pending.len() + records)
+    }
+
+    /// The record of that key, persisted or not; empty if the blob was never written.
+    pub fn record(&self, key: RecordKey) -> Result<Record, StoreFault> {
+        match self.pending.get(&key) {
+            Some(pending) if !is_planted(Bug::LostUpdate) => Ok(pending.record.clone()),
+            Some(_) | None => Ok(self.store.record(key)?.unwrap_or_default()),
+        }
+    }
+
+    /// The record of that key if it may leave this node.
+    pub fn shareable(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+        match self.pending.get(&key) {
+            Some(pending) if pending.own && !is_planted(Bug::LeavesEarly) => Ok(None),
+            Some(pending) => Ok(Some(pending.record.clone())),
+            None => self.store.record(key),
+        }
+    }
+
+    /// The keys of the records with that hash, persisted or not.
+    pub fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+        let mut keys = self.store.keys(hash)?;
+        keys.extend(self.pending.range(first_key(hash)..).map(|(key, _)| *key).take_while(|key| key.hash == hash));
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(keys)
+    }
+
+    /// At most `limit` items from `from` on, in the order of their keys, persisted or not.
+    pub fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+        let mut page: BTreeMap<RecordKey, Item> = self.store.items(from, limit)?.into_iter().collect();
+        // After a full page the store may hold more items, so the overlay must not run ahead of its last one.
+        let end = if page.len() < limit { None } else { page.last_key_value().map(|(key, _)| *key) };
+        for (key, pending) in self.pending.range(from..).take_while(|(key, _)| end.is_none_or(|end| **key <= end)) {
+            page.insert(*key, Item { key: key.hash, state: pending.state });
+        }
+        Ok(page.into_iter().take(limit).collect())
+    }
+
+    /// The records from `from` on to the end of partition `last` that may leave this node. Stops at `limit` records or
+    /// at about `budget` bytes.
+    pub fn page(&self, from: RecordKey, last: u8, limit: usize, budget: usize) -> Result<Page, StoreFault> {
+        let committed = self.store.records(from, limit, budget)?;
+        // The store may hold more records after the last one of this page.
+        let end = committed.last().map(|(key, _)| *key);
+        let mut all: BTreeMap<RecordKey, Option<Record>> = committed.into_iter().map(|(key, record)| (key, Some(record))).collect();
+        for (key, pending) in self.pending.range(from..).take_while(|(key, _)| end.is_none_or(|end| **key <= end)) {
+            all.insert(*key, (!pending.own).then(|| pending.record.clone()));
+        }
+        let (mut records, mut bytes) = (Vec::with_capacity(all.len()), 0);
+        let mut seen = None;
+        for (key, record) in all {
+            if key.hash.partition() > last {
+                return Ok(Page { records, next: None });
+            }
+            let size = record.as_ref().map_or(0, crate::model::record::record_size);
+            if records.len() == limit || bytes + size > budget && !records.is_empty() {
+                return Ok(Page { records, next: seen });
+            }
+            bytes += size;
+            seen = Some(key);
+            records.extend(record.map(|record| (key, record)));
+        }
+        Ok(Page { records, next: seen.filter(|_| end.is_some()) })
+    }
+
+    /// Whether the payload is here durably.
+    pub fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+        self.store.holds(hash)
+    }
+
+    /// Replaces the record `before` of `key` as part of the persist `token`. `own`: the record holds a new version of
+    /// this node's own. Returns the hash of `after`.
+    pub fn put(&mut self, key: RecordKey, before: &Record, after: Record, token: Token, own: bool) -> StateHash {
+        if before.winner().is_some() {
+            self.summary.remove(Item { key: key.hash, state: self.hasher.state(before) });
+        }
+        let state = self.hasher.state(&after);
+        self.summary.add(Item { key: key.hash, state });
+        let own = own || self.pending.get(&key).is_some_and(|pending| pending.own);
+        self.pending.insert(key, Pending { record: after, state, token, own });
+        state
+    }
+
+    /// The persist `token` is on disk: its keys are read from the store again, unless a later persist carries them too.
+    pub fn on_persisted(&mut self, token: Token, keys: &[RecordKey]) {
+        for key in keys {
+            if self.pending.get(key).is_some_and(|pending| pending.token == token) {
+                self.pending.remove(key);
+            }
+        }
+    }
+
+    /// The last persist that carries this node's own change of that record, if it waits for the disk.
+    pub fn own_change(&self, key: RecordKey) -> Option<Token> {
+        self.pending.get(&key).filter(|pending| pending.own).map(|pending| pending.token)
+    }
+
+    /// Whether a change of that record waits for the disk.
+    pub fn is_pending(&self, key: RecordKey) -> bool {
+        self.pending.contains_key(&key)
+    }
+
+    /// Counts everything afresh and compares the result with the summary. This passes over all keys, for the simulator.
+    pub fn verify_summary(&self) -> Result<bool, StoreFault> {
+        let mut summary = Summary::new(self.hasher.sketch().clone());
+        self.items(first_key(KeyHash(0)), usize::MAX)?.into_iter().for_each(|(_, item)| summary.add(item));
+        Ok(summary == self.summary)
+    }
+}

@@ -1,0 +1,133 @@
+//! The heartbeat datagram.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::horizon::Horizon;
+use crate::model::ids::{NodeId, PublicKey};
+use crate::model::member::{BadMember, Member, MemberState};
+use crate::wire::VERSION;
+
+/// Longest datagram, in bytes. A cluster's name, an address and a key of the greatest lengths fit.
+pub const MAX_DATAGRAM: usize = 1024;
+
+/// What a node tells all nodes on its segment about itself. The short names are those of messages; `a` and `k` are
+/// address and key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// Protocol version.
+    #[serde(rename = "v")]
+    pub version: u32,
+    /// Cluster name.
+    #[serde(rename = "c")]
+    pub cluster: String,
+    /// The sender.
+    #[serde(rename = "n")]
+    pub id: NodeId,
+    /// Its incarnation.
+    #[serde(rename = "i")]
+    pub incarnation: u64,
+    /// Its base URL.
+    #[serde(rename = "a")]
+    pub address: String,
+    /// Its public key; the id is made from it.
+    #[serde(rename = "k")]
+    pub key: PublicKey,
+}
+
+/// Why a node ignores a datagram.
+#[derive(Debug, thiserror::Error)]
+pub enum Unheard {
+    /// Longer than [`MAX_DATAGRAM`].
+    #[error("the datagram is too long: {0} bytes")]
+    TooLong(usize),
+    /// Not a heartbeat of any version.
+    #[error("not a heartbeat: {0}")]
+    Malformed(#[from] serde_json::Error),
+    /// Of another cluster or protocol version.
+    #[error("a heartbeat of another cluster or version")]
+    Foreign,
+    /// What it claims breaks a rule.
+    #[error("{0}")]
+    BadClaim(#[from] BadMember),
+}
+
+impl Heartbeat {
+    /// Reads a datagram and checks that it is of `cluster` and keeps the rules of a member claim.
+    pub fn read(datagram: &[u8], cluster: &str, horizon: Horizon) -> Result<Self, Unheard> {
+        if datagram.len() > MAX_DATAGRAM {
+            return Err(Unheard::TooLong(datagram.len()));
+        }
+        let heartbeat: Self = serde_json::from_slice(datagram)?;
+        if heartbeat.version != VERSION || heartbeat.cluster != cluster {
+            return Err(Unheard::Foreign);
+        }
+        heartbeat.claim().validate(horizon)?;
+        Ok(heartbeat)
+    }
+
+    /// Its sender as a member that is alive.
+    pub fn claim(&self) -> Member {
+        let Self { id, incarnation, key, .. } = *self;
+        Member { id, address: self.address.clone(), incarnation, state: MemberState::Alive, key, proof: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::model::horizon::tests::horizon;
+
+    fn heartbeat() -> Heartbeat {
+        let key = PublicKey([1; 32]);
+        let id = NodeId::from_public_key(&key.0);
+        Heartbeat { version: VERSION, cluster: "c".into(), id, incarnation: 7, address: "http://127.0.0.1:7701".into(), key }
+    }
+
+    #[test]
+    fn a_heartbeat_reads_back_and_the_longest_fits() {
+        let heartbeat = heartbeat();
+        let json = serde_json::to_vec(&heartbeat).expect("serialises");
+        assert!(json.len() < 200, "{}", json.len());
+        assert_eq!(Heartbeat::read(&json, "c", horizon()).expect("reads"), heartbeat);
+        // A cluster's name has 100 bytes at most, and a quotation mark takes two.
+        let address = format!("http://{}", "a".repeat(crate::model::member::MAX_ADDRESS - 7));
+        let longest = Heartbeat { cluster: "\"".repeat(100), address, incarnation: 1_767_225_600_000_000, ..heartbeat };
+        let json = serde_json::to_vec(&longest).expect("serialises");
+        assert!(json.len() <= MAX_DATAGRAM, "{}", json.len());
+        assert_eq!(Heartbeat::read(&json, &longest.cluster, horizon()).expect("reads"), longest);
+    }
+
+    #[test]
+    fn foreign_long_and_lying_heartbeats_are_refused() {
+        let refused = |change: fn(&mut Heartbeat)| {
+            let mut heartbeat = heartbeat();
+            change(&mut heartbeat);
+            Heartbeat::read(&serde_json::to_vec(&heartbeat).expect("serialises"), "c", horizon()).expect_err("refused")
+        };
+        assert!(matches!(refused(|heartbeat| heartbeat.cluster = "d".into()), Unheard::Foreign));
+        assert!(matches!(refused(|heartbeat| heartbeat.version += 1), Unheard::Foreign));
+        assert!(matches!(refused(|heartbeat| heartbeat.key = PublicKey([2; 32])), Unheard::BadClaim(BadMember::KeyMismatch)));
+        assert!(matches!(refused(|heartbeat| heartbeat.address = "x".into()), Unheard::BadClaim(BadMember::BadAddress)));
+        assert!(matches!(refused(|heartbeat| heartbeat.incarnation = u64::MAX), Unheard::BadClaim(BadMember::BadIncarnation(_))));
+        assert!(matches!(Heartbeat::read(&[b' '; MAX_DATAGRAM + 1], "c", horizon()), Err(Unheard::TooLong(_))));
+    }
+
+    proptest! {
+        #[test]
+        fn no_datagram_makes_the_reader_panic(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
+            prop_assert!(Heartbeat::read(&bytes, "c", horizon()).is_err());
+        }
+
+        #[test]
+        fn a_damaged_heartbeat_is_refused_or_says_what_it_said(at in 0_usize..200, byte in any::<u8>()) {
+            let mut json = serde_json::to_vec(&heartbeat()).expect("serialises");
+            let at = at % json.len();
+            json[at] = byte;
+            if let Ok(read) = Heartbeat::read(&json, "c", horizon()) {
+                prop_assert_eq!(read.id, heartbeat().id);
+            }
+        }
+    }
+}
