@@ -14,8 +14,6 @@
 
 mod admitting;
 mod commands;
-mod contributing;
-mod counting;
 mod deciding;
 mod exchanging;
 mod expelling;
@@ -24,17 +22,13 @@ mod granting;
 mod hearing;
 mod history;
 mod identity;
-mod letting_go;
 mod meeting;
 mod merging;
-mod offering;
 mod owning;
 mod peers;
-mod placing;
+mod placement;
 mod probing;
 mod proposing;
-mod reviewing;
-mod second_copy;
 mod showing;
 mod snapshot;
 mod work;
@@ -59,6 +53,7 @@ use crate::membership::duplicates::Uniqueness;
 use crate::membership::lan::Lan;
 use crate::membership::probing::Probes;
 use crate::model::admission::{Credentials, Expulsion};
+use crate::model::calls::Sequence;
 use crate::model::calls::{ClientCall, OwnCall, PeerCall, Token};
 use crate::model::error::StoreFault;
 use crate::model::grant::ledger::{Ledger, LedgerFault};
@@ -70,7 +65,7 @@ use crate::model::schedule::Schedule;
 use crate::model::stamp::HybridClock;
 use crate::model::time::{Instant, Now};
 use crate::node::history::Telling;
-use crate::node::placing::Placing;
+use crate::placement::Placement;
 use crate::placement::receipts::{Copies, Owed};
 use crate::placement::transfer::Transfers;
 use crate::store::Store;
@@ -153,11 +148,7 @@ enum Purpose {
     Receipts(NodeId),
     Grants(NodeId),
     Holds(NodeId, ClientCall),
-    Layout(NodeId),
-    /// For that client, or for a review.
-    Census(NodeId, Option<ClientCall>),
-    /// The question with that number.
-    Leaving(NodeId, u64),
+    Placement(NodeId, crate::placement::Asked),
     History(NodeId, Asked),
     Introduction(String, Option<ClientCall>),
     /// The second direct call of a probe.
@@ -181,12 +172,6 @@ struct After {
     /// Replies that reveal what is being persisted.
     replies: Vec<(ClientCall, Reply)>,
     forgotten: Option<(ClientCall, Member)>,
-    /// The client that changed the layout.
-    arranged: Option<ClientCall>,
-    /// The persist lets go of copies, so their marks end with it.
-    unmarks: bool,
-    /// The payloads whose keeping it changes. A review meanwhile has seen their old state, so they get another.
-    reviewed: Vec<crate::model::ids::ContentHash>,
     /// The client that issued or revoked a grant.
     granted: Option<ClientCall>,
 }
@@ -198,7 +183,6 @@ impl After {
         out.extend(calls.map(|call| Output::Reply(call, Reply::Write(Err(WriteFault::Store(fault.clone()))))));
         let forget = self.forgotten.map(|(call, _)| Output::Reply(call, Reply::Forget(Err(ForgetFault::Store(fault.clone())))));
         out.extend(forget);
-        out.extend(self.arranged.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutFault::Stopped)))));
         out.extend(self.granted.map(|call| Output::Reply(call, Reply::Ledger(Err(LedgerFault::Store(fault.clone()))))));
     }
 }
@@ -254,9 +238,8 @@ pub struct Node<S> {
     served: Served,
     snapshot: Snapshot,
     transfers: Transfers,
-    placing: Placing,
+    placement: Placement,
     copies: Copies,
-    second_copies: second_copy::SecondCopies,
     owed: Owed,
     searches: BTreeMap<ClientCall, HolderSearch>,
     calls: BTreeMap<OwnCall, Purpose>,
@@ -269,7 +252,7 @@ pub struct Node<S> {
     counters: Counters,
     misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
     rng: ChaCha8Rng,
-    next_number: u64,
+    ids: Sequence,
     next_exchange: Instant,
     next_refill: Instant,
     /// If the disk has no room, records are not compared before this time.
@@ -326,7 +309,7 @@ impl<S: Store> Node<S> {
             visibility: Visibility::default(),
             showings: vec![],
             unanswered: vec![],
-            placing: Placing::new(config.placement, store.layout()?),
+            placement: Placement::new(config.placement, store.layout()?),
             ledger: Ledger::new(store.ledger()?),
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
@@ -346,7 +329,6 @@ impl<S: Store> Node<S> {
             snapshot: Snapshot::default(),
             transfers: Transfers::default(),
             copies: Copies::default(),
-            second_copies: second_copy::SecondCopies::default(),
             owed: Owed::default(),
             searches: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -357,7 +339,7 @@ impl<S: Store> Node<S> {
             counters: Counters::default(),
             misbehaviour: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(seed),
-            next_number: 0,
+            ids: Sequence::default(),
             next_exchange: now.instant,
             next_refill: now.instant,
             next_without_room: now.instant,
@@ -447,9 +429,8 @@ impl<S: Store> Node<S> {
             self.vouches.first(),
             self.spread.deadline(),
             self.transfers.deadline(),
-            self.placing.deadline(),
+            self.placement.deadline(),
             self.copies.deadline(),
-            self.second_copies.deadline(),
             self.lan.as_ref().map(Lan::deadline),
             self.snapshot.deadline(),
             Some(self.next_exchange),
@@ -473,7 +454,7 @@ impl<S: Store> Node<S> {
             Input::Joined(call, result) => self.on_joined(now, call, result, out),
             Input::Persisted(token, result) => self.on_persisted(now, token, result, out)?,
             Input::Fetched(transfer, results) => self.on_fetched(now, transfer, results, out),
-            Input::Inspected(call, whole) => self.on_inspected(now, call, &whole, out)?,
+            Input::Inspected(call, whole) => self.with_placement(now, out, |placement, cx| placement.on_inspected(cx, call, &whole))?,
             Input::Datagram(bytes) => self.on_datagram(now, &bytes, out),
         }
         Ok(())
@@ -483,6 +464,7 @@ impl<S: Store> Node<S> {
         let Some(after) = self.after.remove(&token) else { return Ok(()) };
         if let Err(fault) = result {
             after.fail(&fault, out);
+            self.placement.on_persist_failed(token, out);
             return Err(fault);
         }
         self.records.on_persisted(token, &after.keys);
@@ -492,12 +474,7 @@ impl<S: Store> Node<S> {
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
         out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
-        out.extend(after.arranged.map(|call| Output::Reply(call, Reply::Layout(Ok(())))));
-        if after.unmarks {
-            self.placing.letting_go.unmark();
-        }
-        self.note_records(now, &after.keys)?;
-        after.reviewed.into_iter().for_each(|hash| self.placing.agenda.note(hash, now.instant));
+        self.with_placement(now, out, |placement, cx| placement.on_persisted(cx, token, &after.keys))?;
         self.unsettled.extend(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
@@ -528,8 +505,9 @@ impl<S: Store> Node<S> {
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
     fn end(&mut self, fault: StoreFault, told: Output, out: &mut Outbox) {
         self.telling.stop(&fault, matches!(told, Output::IdentityTaken(_)), out);
-        for after in std::mem::take(&mut self.after).into_values() {
+        for (token, after) in std::mem::take(&mut self.after) {
             after.fail(&fault, out);
+            self.placement.on_persist_failed(token, out);
         }
         for purpose in std::mem::take(&mut self.calls).into_values() {
             if let Purpose::Introduction(_, Some(call)) = purpose {
@@ -554,10 +532,9 @@ impl<S: Store> Node<S> {
         self.end_vouches(Instant(u64::MAX), out);
         self.proposals.stop(out);
         self.end_showings(Instant(u64::MAX), out);
-        self.drop_censuses(out);
-        self.placing.letting_go.refuse_all(out);
+        self.placement.stop(out);
         self.settle_copies(Instant(u64::MAX), out);
-        self.second_copies.stop(out);
+        self.placement.fail_second_copies(out);
         tell_no_holder(self.transfers.drop_all(), out);
     }
 
@@ -566,11 +543,6 @@ impl<S: Store> Node<S> {
         for (call, written) in self.copies.on_deadline(now) {
             out.push(Output::Reply(call, Reply::Write(Ok(written))));
         }
-    }
-
-    fn number(&mut self) -> u64 {
-        self.next_number += 1;
-        self.next_number
     }
 
     fn envelope<T>(&self, body: T) -> Envelope<T> {
@@ -607,8 +579,8 @@ impl<S: Store> Node<S> {
 
     /// Asks for a change to be made durable, and numbers it. `after` says what to do then.
     fn persist(&mut self, persist: Persist, after: After, out: &mut Outbox) -> Token {
-        let token = Token(self.number());
-        self.after.insert(token, After { reviewed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..after });
+        let token = Token(self.ids.next());
+        self.after.insert(token, after);
         out.push(Output::Persist(Persist { token, ..persist }));
         token
     }

@@ -8,10 +8,323 @@
 //! 2. The first keeper belongs to the founder. Further ones come from other zones and other guests, while there are any.
 //! 3. A node without room for a payload is its keeper only if it keeps it already.
 
-pub(crate) mod agenda;
+mod agenda;
+mod handoff;
+mod offers;
 pub mod parts;
+mod quota;
 pub mod receipts;
+mod repair;
+mod replica_count;
+mod second_copy;
 pub mod transfer;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand::rngs::ChaCha8Rng;
+
+use self::agenda::Agenda;
+use self::handoff::LettingGo;
+use self::replica_count::Census;
+use self::second_copy::SecondCopies;
+use self::transfer::Transfers;
+use crate::io::{Outbox, Output, Persist, Reply};
+use crate::membership::Membership;
+use crate::model::calls::{ClientCall, PeerCall, Sequence, Target, Token};
+use crate::model::error::StoreFault;
+use crate::model::ids::{ContentHash, NodeId};
+use crate::model::item::RecordKey;
+use crate::model::keeping::KeepingChange;
+use crate::model::layout::{Layout, LayoutFault, NetworkSettings, PlacementConfig, PlacementStatus};
+use crate::model::owner::OwnerId;
+use crate::model::rendezvous::Ranking;
+use crate::model::time::{Instant, Now};
+use crate::model::version::VersionId;
+use crate::store::{Missing, Store};
+use crate::sync::records::Records;
+use crate::wire::{Answer, Receipt, Request};
+
+/// So many nodes behind the keepers are likely holders too: they were keepers before others joined.
+const FORMER: usize = 2;
+
+/// What [`Placement`] borrows from its node for one step.
+pub(crate) struct Context<'a, S> {
+    pub(crate) now: Now,
+    pub(crate) members: &'a Membership,
+    pub(crate) records: &'a Records<S>,
+    pub(crate) transfers: &'a mut Transfers,
+    pub(crate) rng: &'a mut ChaCha8Rng,
+    pub(crate) ids: &'a mut Sequence,
+    /// What the node has to do after the step, in this order.
+    pub(crate) effects: Vec<Effect>,
+}
+
+/// What [`Placement`] asks its node to do.
+pub(crate) enum Effect {
+    /// Call that peer, and report the result with [`Placement::on_answer`].
+    Call(Target, Request, NodeId, Asked),
+    /// Make this durable, and report it with [`Placement::on_persisted`]. Receipts may then be due for that record.
+    Persist(Persist, Option<RecordKey>),
+    Answer(PeerCall, Answer),
+    /// Push that record to a peer, and ask for that receipt.
+    Push(NodeId, RecordKey, Receipt),
+    /// Add to the debt of a peer's owner: see [`crate::membership::allowance`].
+    Charge(NodeId, Duration),
+    Output(Output),
+}
+
+/// The purpose of a call. The node hands it back with the result.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Asked {
+    Layout,
+    /// For that client, or for a review.
+    Census(Option<ClientCall>),
+    /// The question with that number.
+    Leaving(u64),
+}
+
+/// What to do when a persist is on disk.
+#[derive(Debug, Default)]
+struct Pending {
+    /// The client that changed the layout.
+    arranged: Option<ClientCall>,
+    /// The persist lets go of copies, so their marks end with it.
+    unmarks: bool,
+    /// The payloads whose keeping it changes. A review meanwhile has seen their old state, so they get another.
+    reviewed: Vec<ContentHash>,
+}
+
+impl<S> Context<'_, S> {
+    fn me(&self) -> NodeId {
+        self.members.me().id
+    }
+
+    fn output(&mut self, output: Output) {
+        self.effects.push(Effect::Output(output));
+    }
+
+    /// Calls a peer. Returns false if its address is unknown.
+    fn call(&mut self, peer: NodeId, request: Request, asked: Asked) -> bool {
+        let Some(target) = self.members.target(peer) else { return false };
+        self.effects.push(Effect::Call(target, request, peer, asked));
+        true
+    }
+}
+
+impl Asked {
+    /// Whether the answer is of the kind that this call expects.
+    pub(crate) fn expects(self, answer: &Answer) -> bool {
+        matches!((self, answer), (Self::Layout, Answer::Layout(_)) | (Self::Census(_) | Self::Leaving(_), Answer::Keeps(_)))
+    }
+
+    /// Whether a timeout says that the peer may be down. A layout spreads news about members, so its failures would feed
+    /// on each other, and a keeper may still be reading a large payload.
+    pub(crate) fn detects_failures(self) -> bool {
+        matches!(self, Self::Census(_))
+    }
+}
+
+/// The state machine that keeps the right payloads on this node.
+#[derive(Debug, Default)]
+pub(crate) struct Placement {
+    config: PlacementConfig,
+    layout: Layout,
+    /// The fingerprint of the layout.
+    fingerprint: Option<u32>,
+    /// How many nodes keep a payload; `None` if this node keeps everything.
+    copies: Option<usize>,
+    sites: Vec<Site>,
+    /// The fingerprint of the members from which the sites were derived.
+    members: Option<u64>,
+    /// The guests that were overdrawn at the last survey. A sweep follows each change.
+    overdrawn: BTreeSet<OwnerId>,
+    /// Since when this node has missed each site that is not live.
+    absent: BTreeMap<NodeId, Instant>,
+    /// This node has no room for a payload that lacks copies. Its next offer makes the others look.
+    needs_relief: bool,
+    agenda: Agenda,
+    /// One for each client that waits, and under `None` that of the review under way.
+    censuses: BTreeMap<Option<ClientCall>, Census>,
+    letting_go: LettingGo,
+    second_copies: SecondCopies,
+    /// Its persists that are not on disk yet.
+    persists: BTreeMap<Token, Pending>,
+    next_survey: Instant,
+    next_review: Instant,
+    /// When the repair rate allows the next fetch.
+    next_repair: Instant,
+}
+
+impl Placement {
+    pub(crate) fn new(config: PlacementConfig, layout: Layout) -> Self {
+        Self { config, fingerprint: layout.fingerprint(), layout, ..Self::default() }
+    }
+
+    /// When the next review may begin. One review runs at a time, with the letting go that follows from it.
+    fn review_due(&self) -> Option<Instant> {
+        let is_free = !self.censuses.contains_key(&None) && !self.letting_go.is_under_way();
+        self.agenda.deadline().filter(|_| is_free).map(|at| at.max(self.next_review))
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.review_due().or(self.letting_go.deadline()).into_iter().chain(self.second_copies.deadline()).min()
+    }
+
+    /// How many nodes keep a payload; `None` if this node keeps everything.
+    pub(crate) fn copies(&self) -> Option<usize> {
+        self.copies
+    }
+
+    pub(crate) fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// See [`Layout::fingerprint`].
+    pub(crate) fn fingerprint(&self) -> Option<u32> {
+        self.fingerprint
+    }
+
+    /// The settings of the network, as far as this node knows.
+    pub(crate) fn settings(&self) -> NetworkSettings {
+        self.layout.settings.unwrap_or_default()
+    }
+
+    /// How far placement is.
+    pub(crate) fn status(&self) -> PlacementStatus {
+        let Placement { agenda, sites, .. } = self;
+        let (open, short) = agenda.counts();
+        PlacementStatus { settings: self.settings(), sites: sites.clone(), short, open, is_sweeping: agenda.is_sweeping() }
+    }
+
+    /// The other live nodes at which placement may have put a payload, the likeliest first; `None` if this node is to
+    /// keep everything.
+    pub(crate) fn likely_holders(&self, members: &Membership, hash: ContentHash, size: u64) -> Option<Vec<NodeId>> {
+        let (copies, ranking) = (self.copies?, Ranking::new(hash, &self.sites));
+        let mut holders = ranking.candidates(copies, size);
+        let former = ranking.keepers(FORMER, |site| !holders.contains(&site.id));
+        holders.extend(self.sites.iter().filter(|site| !site.offer.gives()).map(|site| site.id).chain(former));
+        holders.retain(|id| members.is_live(*id));
+        Some(holders)
+    }
+
+    /// Whether this node has to keep a payload that no full node keeps already. If one does, a review ends the
+    /// extra copy.
+    pub(crate) fn is_keeper(&self, me: NodeId, hash: ContentHash, size: u64) -> bool {
+        let is_able = |site: &Site| site.offer.fits(size);
+        self.copies.is_none_or(|copies| Ranking::new(hash, &self.sites).keepers(copies, is_able).contains(&me))
+    }
+
+    /// The peers to ask for receipts of a version: its keepers, if only the nodes that answer count. `None` if any peer
+    /// will do.
+    pub(crate) fn receivers(
+        &self,
+        members: &Membership,
+        records: &Records<impl Store>,
+        key: RecordKey,
+        version: VersionId,
+    ) -> Result<Option<Vec<NodeId>>, StoreFault> {
+        let Some(copies) = self.copies else { return Ok(None) };
+        let Some(Missing { hash, size, .. }) = payload_of(records, key, version)? else { return Ok(None) };
+        let is_able = |site: &Site| site.id == members.me().id || site.offer.fits(size) && members.is_probed(site.id);
+        Ok(Some(Ranking::new(hash, &self.sites).keepers(copies, is_able).into_iter().filter(|id| *id != members.me().id).collect()))
+    }
+
+    /// A peer wants a receipt. This node keeps the payload even if it is no keeper, until the keepers have it.
+    pub(crate) fn keep_for_receipt(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        from: NodeId,
+        key: RecordKey,
+        version: VersionId,
+    ) -> Result<(), StoreFault> {
+        if self.copies.is_none() {
+            return Ok(());
+        }
+        let Some(missing) = payload_of(cx.records, key, version)? else { return Ok(()) };
+        if self.is_beyond_share(cx.members, cx.records.store(), key, 0) {
+            return Ok(());
+        }
+        match cx.records.store().copy(missing.hash)? {
+            None => _ = cx.transfers.want(missing, &[from], None, cx.now.instant),
+            Some(copy) if copy.is_kept => {}
+            Some(_) => {
+                let (token, keeping) = (Token(cx.ids.next()), vec![(missing.hash, KeepingChange::Keep)]);
+                self.persists.insert(token, Pending { reviewed: vec![missing.hash], ..Pending::default() });
+                cx.effects.push(Effect::Persist(Persist { token, keeping, ..Persist::default() }, Some(key)));
+            }
+        }
+        Ok(())
+    }
+
+    /// A transfer has brought a payload.
+    pub(crate) fn on_fetched(&mut self, now: Instant, records: &Records<impl Store>, hash: ContentHash) {
+        // The settings may have changed while a payload came as cache.
+        if self.copies.is_some() || self.fingerprint.is_some() && records.keeps(hash) == Ok(false) {
+            self.agenda.note(hash, now);
+        }
+    }
+
+    /// No node could provide a payload. A review wants it again if this node still has to keep it.
+    pub(crate) fn on_no_holder(&mut self, now: Instant, hash: ContentHash) {
+        self.agenda.include(hash, now);
+    }
+
+    /// A call has ended; `answer` is `None` if it failed.
+    pub(crate) fn on_answer(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, asked: Asked, answer: Option<Answer>) {
+        let keeps = match answer {
+            Some(Answer::Layout(theirs)) => return self.merge_layout(cx, peer, theirs),
+            Some(Answer::Keeps(keeps)) => Some(keeps),
+            Some(_) | None => None,
+        };
+        match asked {
+            Asked::Layout => {}
+            Asked::Census(client) => self.on_counted(peer, client, keeps),
+            Asked::Leaving(number) => self.letting_go.on_answer(peer, number, keeps.unwrap_or_default()),
+        }
+    }
+
+    fn persist(&mut self, cx: &mut Context<'_, impl Store>, persist: Persist, pending: Pending) {
+        let token = Token(cx.ids.next());
+        self.persists.insert(token, Pending { reviewed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..pending });
+        cx.effects.push(Effect::Persist(Persist { token, ..persist }, None));
+    }
+
+    /// Any persist of the node is on disk. The payloads of its records, `keys`, go on the agenda.
+    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, token: Token, keys: &[RecordKey]) -> Result<(), StoreFault> {
+        let pending = self.persists.remove(&token).unwrap_or_default();
+        cx.effects.extend(pending.arranged.map(|call| Effect::Output(Output::Reply(call, Reply::Layout(Ok(()))))));
+        if pending.unmarks {
+            self.letting_go.unmark();
+        }
+        for key in keys.iter().filter(|_| self.copies.is_some()) {
+            for payload in cx.records.record(*key)?.versions().iter().filter_map(|version| version.content.payload()) {
+                self.agenda.note(payload.hash, cx.now.instant);
+            }
+        }
+        pending.reviewed.into_iter().for_each(|hash| self.agenda.note(hash, cx.now.instant));
+        Ok(())
+    }
+
+    /// A persist of the node will never be on disk.
+    pub(crate) fn on_persist_failed(&mut self, token: Token, out: &mut Outbox) {
+        let client = self.persists.remove(&token).and_then(|pending| pending.arranged);
+        out.extend(client.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutFault::Stopped)))));
+    }
+
+    /// The node stops, so clients get no count and peers no answer.
+    pub(crate) fn stop(&mut self, out: &mut Outbox) {
+        out.extend(std::mem::take(&mut self.censuses).into_keys().flatten().map(|call| Output::Reply(call, Reply::Count(None))));
+        self.letting_go.refuse_all(out);
+    }
+}
+
+/// The payload that a receipt for this version stands for.
+fn payload_of(records: &Records<impl Store>, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreFault> {
+    let record = records.record(key)?;
+    let payload = record.version_or_successor(version).and_then(|version| version.content.payload());
+    Ok(payload.map(|payload| Missing { hash: payload.hash, size: payload.size, key }))
+}
 
 // The former paths, which other crates still use.
 pub use crate::model::keeping;

@@ -39,3 +39,14 @@ impl Target {
         Self { id, key: id, address }
     }
 }
+
+/// The counter from which a core numbers its calls and persists.
+#[derive(Debug, Default)]
+pub(crate) struct Sequence(u64);
+
+impl Sequence {
+    pub(crate) fn next(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}

@@ -34,19 +34,22 @@ impl<S: Store> Node<S> {
                     out.push(Output::Reply(call, Reply::Write(Err(WriteFault::NoPlace(why)))));
                     return Ok(());
                 }
-                write.copies = write.copies.min(self.placing.copies.unwrap_or(usize::MAX));
+                write.copies = write.copies.min(self.placement.copies().unwrap_or(usize::MAX));
                 let key = write.blob.map(|blob| self.records.key(blob));
                 if let Err(fault) = self.on_write(now, call, write, out)? {
                     self.refuse_write(call, key, fault, out);
                 }
             }
             Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
-            Command::Replicate(blob, version) => self.on_replicate(now, call, blob, version, out)?,
+            Command::Replicate(blob, version) => {
+                let is_stopping = self.concluding || self.leaving;
+                self.with_placement(now, out, |placement, cx| placement.on_replicate(cx, call, blob, version, is_stopping))?;
+            }
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
             Command::Count(_) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
-            Command::Count(payloads) => self.begin_census(Some(call), payloads, out),
-            Command::Layout(change) => self.on_layout_change(now, call, change, out),
+            Command::Count(payloads) => self.with_placement(now, out, |placement, cx| placement.begin_census(cx, Some(call), payloads)),
+            Command::Layout(change) => self.with_placement(now, out, |placement, cx| placement.on_layout_change(cx, call, change)),
             Command::Introduce(address) => self.on_introduce(call, address, out),
             Command::Ledger(change) => self.on_ledger_change(now, call, change, out),
             Command::Say(say) => self.on_say(now, call, say, out),
@@ -152,7 +155,7 @@ impl<S: Store> Node<S> {
 
     /// Changes records in the overlay and asks for them to be persisted together.
     pub(super) fn persist_records(&mut self, changes: Vec<(RecordKey, Record, Record)>, own: bool, mut after: After, out: &mut Outbox) {
-        let token = Token(self.number());
+        let token = Token(self.ids.next());
         let mut records = Vec::with_capacity(changes.len());
         for (key, before, record) in changes {
             let state = self.records.put(key, &before, record.clone(), token, own);
@@ -174,7 +177,7 @@ impl<S: Store> Node<S> {
         let here = self.records.holds(missing.hash)?;
         let may_ask = !here && !self.leaving && self.membership.live_count() > 0;
         if may_ask
-            && let Some(origin) = self.names(&missing)?
+            && let Some(origin) = self.records.origin_of(&missing)?
             && self.want_for_reader(now, call, missing, origin)
         {
             return Ok(());
@@ -254,7 +257,7 @@ impl<S: Store> Node<S> {
         self.expelling.iter_mut().for_each(|(.., until)| *until = now.instant);
         self.end_expelling(now, out);
         self.settle_copies(Instant(u64::MAX), out);
-        self.second_copies.stop(out);
+        self.placement.fail_second_copies(out);
         self.conclude_sayings(out);
         self.proposals.stop(out);
         self.retire(now, call, out);

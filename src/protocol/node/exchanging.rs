@@ -27,7 +27,7 @@ impl<S: Store> Node<S> {
         let occupied = self.snapshot.is_under_way() || self.reconciliation.is_occupied(now.instant) && self.lingering_guest(now).is_none();
         Digest {
             root: self.records.summary().root(),
-            members: self.membership.fingerprint() ^ self.placing.fingerprint.map_or(0, u64::from),
+            members: self.membership.fingerprint() ^ self.placement.fingerprint().map_or(0, u64::from),
             history: self.history.fingerprint(),
             occupied,
         }
@@ -39,7 +39,7 @@ impl<S: Store> Node<S> {
         let ours = self.digest(now);
         let members = (ours.members != theirs.members).then(|| self.membership.fingerprint());
         let history = self.history.head().filter(|_| ours.history != theirs.history);
-        let (grants, layout) = (self.ledger_fingerprint(peer), members.and(self.placing.fingerprint));
+        let (grants, layout) = (self.ledger_fingerprint(peer), members.and(self.placement.fingerprint()));
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
             self.served.close(self.membership.account(peer));
             return Compared { members, history, grants, layout, ..Compared::default() };
@@ -60,8 +60,8 @@ impl<S: Store> Node<S> {
         let Some(target) = self.membership.target(peer) else { return };
         let equal = theirs.members.is_none_or(|members| members == self.membership.fingerprint());
         self.compare_members(now, &target, equal, out);
-        if theirs.members.is_some() && theirs.layout != self.placing.fingerprint {
-            self.send_layout(peer, out);
+        if theirs.members.is_some() && theirs.layout != self.placement.fingerprint() {
+            self.with_placement(now, out, |placement, cx| placement.send_layout(cx, peer));
         }
         if theirs.grants != self.ledger_fingerprint(peer) {
             self.send_ledger(peer, out);

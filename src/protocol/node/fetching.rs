@@ -12,7 +12,7 @@ use crate::wire::Receipts;
 impl<S: Store> Node<S> {
     pub(super) fn on_receipts(&mut self, from: NodeId, receipts: Receipts, out: &mut Outbox) {
         if self.membership.trusts(from) {
-            receipts.receipts.iter().for_each(|receipt| self.second_copies.on_receipt(*receipt, out));
+            receipts.receipts.iter().for_each(|receipt| self.placement.on_receipt(*receipt, out));
         }
         let from = if is_planted(Bug::GuestCountedTwice) { from } else { self.membership.account(from) };
         for receipt in receipts.receipts {
@@ -49,10 +49,7 @@ impl<S: Store> Node<S> {
                 Ok(()) => {
                     brought = true;
                     self.on_payload_here(hash, out);
-                    // The settings may have changed while a payload came as cache.
-                    if self.placing.copies.is_some() || self.placing.fingerprint.is_some() && self.keeps(hash) == Ok(false) {
-                        self.placing.agenda.note(hash, now.instant);
-                    }
+                    self.placement.on_fetched(now.instant, &self.records, hash);
                 }
                 Err(fault) => {
                     self.counters.fetches_failed += 1;

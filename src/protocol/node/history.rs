@@ -397,7 +397,7 @@ impl<S: Store> Node<S> {
         } else if persists > 0 {
             let history = std::mem::take(&mut self.telling.changes);
             let may_wait = !urgent && history.iter().all(HistoryChange::may_wait);
-            let token = Token(self.number());
+            let token = Token(self.ids.next());
             let mut persist = Persist { token, history, may_wait, ..Persist::default() };
             self.decide_delivered(now, &mut persist, out)?;
             self.after.insert(token, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });

@@ -35,7 +35,7 @@ impl<S: Store> Node<S> {
         for receipt in rumors.receipts {
             let key = self.records.key(receipt.id);
             self.owed.owe(key, receipt, from);
-            self.keep_for_receipt(now, from, key, receipt.version, out)?;
+            self.with_placement(now, out, |placement, cx| placement.keep_for_receipt(cx, from, key, receipt.version))?;
             self.unsettled.insert(key);
         }
         Ok(())
@@ -132,11 +132,13 @@ impl<S: Store> Node<S> {
                 // This sum may be too large. The node looks again when the disk has counted these records.
                 let more = uncounted.entry(key.blob.owner()).or_default();
                 *more = more.saturating_add(payload.size);
-                if self.is_beyond_share(*key, *more) {
+                if self.placement.is_beyond_share(&self.membership, self.records.store(), *key, *more) {
                     continue;
                 }
                 // A newcomer takes its share by reviews, which know the holders and keep the repair rate.
-                if via == Via::Snapshot && self.placing.copies.is_some() || !self.is_keeper(payload.hash, payload.size) {
+                if via == Via::Snapshot && self.placement.copies().is_some()
+                    || !self.placement.is_keeper(self.id(), payload.hash, payload.size)
+                {
                     continue;
                 }
                 // A snapshot names more payloads than can be wanted at a time; the refill takes the others from the

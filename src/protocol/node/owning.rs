@@ -6,18 +6,12 @@
 //! 3. The check does not ask whether the origin was expelled since. Otherwise nodes that got a version before the
 //!    expulsion would differ from the others for ever.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
-
-use rand::RngExt;
-use rand::seq::{IteratorRandom, SliceRandom};
 
 use crate::io::{Misbehaviour, Outbox};
 use crate::membership::allowance;
-use crate::model::error::StoreFault;
 use crate::model::horizon::Horizon;
-use crate::model::ids::{BlobId, ContentHash, NodeId};
-use crate::model::item::KeyHash;
+use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::Member;
 use crate::model::owner::OwnerId;
 use crate::model::record::Record;
@@ -25,10 +19,7 @@ use crate::model::time::Now;
 use crate::model::version::Version;
 use crate::node::Node;
 use crate::planted::{Bug, is_planted};
-use crate::store::{Missing, Store};
-
-/// How many of the records that name one payload are read at a time.
-const MAX_CLAIMANTS: usize = 1024;
+use crate::store::Store;
 
 impl<S: Store> Node<S> {
     /// Whether clients may write that blob here. The founder's nodes may also clear away what an expelled guest left.
@@ -67,25 +58,6 @@ impl<S: Store> Node<S> {
     /// this node into the clocks of their own blobs and of common ones.
     pub(super) fn is_evidence(&self, blob: BlobId) -> bool {
         self.credentials.is_none() || blob.owner() == Some(self.membership.me().owner())
-    }
-
-    /// A payload as a trusted owner names it, or else as a random owner does. A guest can name another owner's
-    /// payload with a false size, under which no node has it.
-    pub(super) fn as_any_owner_names(&mut self, hash: ContentHash) -> Result<Option<Missing>, StoreFault> {
-        let mut claimants = self.records.store().claimants(hash, KeyHash(0), MAX_CLAIMANTS)?;
-        if claimants.len() == MAX_CLAIMANTS {
-            claimants.extend(self.records.store().claimants(hash, KeyHash(self.rng.random()), MAX_CLAIMANTS)?);
-        }
-        claimants.shuffle(&mut self.rng);
-        let of_owners: BTreeMap<_, _> = claimants.into_iter().map(|key| (key.blob.owner(), key)).collect();
-        let trusted = [OwnerId::FOUNDER, self.membership.me().owner()].into_iter().find_map(|owner| of_owners.get(&Some(owner)).copied());
-        // An overdrawn guest must not hold back a payload of another one.
-        let (beyond, within): (Vec<_>, Vec<_>) = of_owners.into_values().partition(|key| self.is_beyond_share(*key, 0));
-        let any = within.into_iter().choose(&mut self.rng).or(beyond.first().copied());
-        let Some(key) = trusted.or(any) else { return Ok(None) };
-        let record = self.records.record(key)?;
-        let named = record.versions().iter().filter_map(|version| version.content.payload()).filter(|payload| payload.hash == hash);
-        Ok(named.choose(&mut self.rng).map(|payload| Missing { hash, size: payload.size, key }))
     }
 
     /// Adds to the debt of a node's owner, unless the node is trusted.

@@ -9,12 +9,11 @@ use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
 use crate::model::time::Now;
 use crate::node::{Node, Purpose};
+use crate::placement::Placement;
 use crate::store::Store;
 use crate::sync::reconciliation::{BUSY, items_of, sketches_of};
 use crate::sync::snapshot::page_of;
-use crate::wire::{
-    Answer, Digest, Envelope, HoldsAnswer, Keeps, MemberList, MembersRequest, PartitionsAnswer, Probed, Request, Taken, VERSION,
-};
+use crate::wire::{Answer, Digest, Envelope, HoldsAnswer, MemberList, MembersRequest, PartitionsAnswer, Probed, Request, Taken, VERSION};
 
 impl<S: Store> Node<S> {
     /// Handles a request. Returns the answer, or `None` if the answer goes out as an output of its own.
@@ -47,11 +46,14 @@ impl<S: Store> Node<S> {
                 self.on_show(now, from, call, show, out)?;
                 return Ok(None);
             }
-            Request::Leaving(asked) => return self.on_leaving(now, from, call, asked, out).map(|()| None),
-            Request::Keeps(asked) => Answer::Keeps(self.on_keeps(asked)?),
+            Request::Leaving(_) if self.leaving => return Ok(Some(Err(BUSY))),
+            Request::Leaving(asked) => {
+                return self.with_placement(now, out, |placement, cx| placement.on_leaving(cx, from, call, asked)).map(|()| None);
+            }
+            Request::Keeps(asked) => Answer::Keeps(Placement::on_keeps(&self.records, asked)?),
             Request::Layout(theirs) => {
-                self.merge_layout(now, from, theirs, out);
-                Answer::Layout(self.placing.layout.clone())
+                self.with_placement(now, out, |placement, cx| placement.merge_layout(cx, from, theirs));
+                Answer::Layout(self.placement.layout().clone())
             }
             Request::Exchange(digest) => Answer::Exchange(self.compare(now, from, digest)),
             Request::Cells(cells) => match self.served.cells(self.membership.account(from), &cells, now.instant) {
@@ -255,9 +257,9 @@ impl<S: Store> Node<S> {
                 self.on_introduced(now, &address, call, Ok(envelope.sender), out);
             }
             (Purpose::History(peer, asked), Answer::History(answer)) => self.on_history_answer(now, peer, asked, *answer, out),
-            (Purpose::Layout(peer), Answer::Layout(theirs)) => self.merge_layout(now, peer, theirs, out),
-            (Purpose::Census(peer, client), Answer::Keeps(keeps)) => self.on_counted(peer, client, Some(keeps)),
-            (Purpose::Leaving(peer, number), Answer::Keeps(here)) => self.placing.letting_go.on_answer(peer, number, here),
+            (Purpose::Placement(peer, asked), answer) if asked.expects(&answer) => {
+                self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, Some(answer)))
+            }
             (Purpose::Rumors(peer), Answer::Taken(_)) => self.spread.on_ended(peer, true),
             (Purpose::Show(peer), Answer::Taken(_)) => self.visibility.on_ended(peer, true, out),
             (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.entries, out),
@@ -288,8 +290,7 @@ impl<S: Store> Node<S> {
             Purpose::History(peer, asked) => self.unanswered.push((peer, asked)),
             Purpose::Rumors(peer) => self.spread.on_ended(peer, false),
             Purpose::Show(peer) => self.visibility.on_ended(peer, false, out),
-            Purpose::Census(peer, client) => self.on_counted(peer, client, None),
-            Purpose::Leaving(peer, number) => self.placing.letting_go.on_answer(peer, number, Keeps::default()),
+            Purpose::Placement(peer, asked) => self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, None)),
             Purpose::Holds(_, call) => self.on_search_answer(call, None, out),
             Purpose::Introduction(address, call) => self.on_introduced(now, &address, call, Err(fault), out),
             Purpose::Join(address) => self.contacts.on_join_ended(&address, false, now.instant, &mut self.rng),
@@ -308,7 +309,6 @@ impl<S: Store> Node<S> {
             }
             Purpose::Exchange(_)
             | Purpose::Members(..)
-            | Purpose::Layout(_)
             | Purpose::Receipts(_)
             | Purpose::Grants(_)
             | Purpose::Warning(_)
@@ -329,14 +329,12 @@ impl<S: Store> Node<S> {
             Purpose::Vouch(..) | Purpose::Ask(..) => false,
             // These calls spread news about a member. If their failures counted, one suspicion that is told to all
             // would cause the next ones.
-            Purpose::Rumors(_) | Purpose::Members(..) | Purpose::Layout(_) => false,
-            // The peer may still be reading a large payload.
-            Purpose::Leaving(..) => false,
+            Purpose::Rumors(_) | Purpose::Members(..) => false,
+            Purpose::Placement(_, asked) => asked.detects_failures(),
             Purpose::Reconcile(..)
             | Purpose::Snapshot(..)
             | Purpose::History(..)
             | Purpose::Receipts(_)
-            | Purpose::Census(..)
             | Purpose::Holds(..)
             | Purpose::Show(_)
             | Purpose::Grants(_)
@@ -362,9 +360,7 @@ impl Purpose {
             | Self::History(peer, _)
             | Self::Vouch(peer, _)
             | Self::Warning(peer)
-            | Self::Layout(peer)
-            | Self::Census(peer, _)
-            | Self::Leaving(peer, _)
+            | Self::Placement(peer, _)
             | Self::Rumors(peer)
             | Self::Show(peer)
             | Self::Receipts(peer)

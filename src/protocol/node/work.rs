@@ -15,7 +15,7 @@ use crate::model::time::Now;
 use crate::node::{EXCHANGE_INTERVAL, Node, Purpose, tell_no_holder};
 use crate::placement::transfer::Choice;
 use crate::planted::{Bug, is_planted};
-use crate::store::{Missing, Store};
+use crate::store::Store;
 use crate::sync::reconciliation::fill;
 use crate::sync::spread::FAN_OUT;
 use crate::wire::{Join, MAX_RECEIPTS, Receipt, Receipts, Request, Rumors};
@@ -45,15 +45,12 @@ impl<S: Store> Node<S> {
         self.propose_writes(now, out)?;
         self.keep_history(now, out);
         self.show_records(now, out)?;
-        self.survey(now, out)?;
-        self.end_leaving(now, out);
-        self.begin_review(now, out)?;
-        self.end_censuses(now, out)?;
+        self.place_payloads(now, out)?;
         self.refill(now)?;
         self.start_transfers(now, out)?;
         self.settle_receipts(out)?;
         self.seek_copies(now, out)?;
-        self.seek_second_copies(now, out)?;
+        self.with_placement(now, out, |placement, cx| placement.seek_second_copies(cx))?;
         self.push_news(now);
         self.send_rumors(out)
     }
@@ -63,7 +60,7 @@ impl<S: Store> Node<S> {
         if self.renounced.is_some() {
             return;
         }
-        let call = OwnCall(self.number());
+        let call = OwnCall(self.ids.next());
         self.calls.insert(call, purpose);
         // No other node listens to one that was expelled.
         if self.expelled.is_none() && self.membership.may_call(&target) {
@@ -103,7 +100,7 @@ impl<S: Store> Node<S> {
         let (records, program) = (root.count, None);
         let join = Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, history, may_found };
         let join = self.envelope(join);
-        let call = OwnCall(self.number());
+        let call = OwnCall(self.ids.next());
         self.calls.insert(call, Purpose::Join(address.clone()));
         out.push(Output::Join(call, address, join));
     }
@@ -150,7 +147,7 @@ impl<S: Store> Node<S> {
         }
         self.next_refill = now.instant + REFILL_INTERVAL;
         // If the node does not keep everything, reviews find what it lacks.
-        if self.placing.copies.is_some() || !self.transfers.is_short(now.instant) {
+        if self.placement.copies().is_some() || !self.transfers.is_short(now.instant) {
             return Ok(());
         }
         let page = self.records.store().missing(self.refill_after, REFILL_PAGE)?;
@@ -158,8 +155,10 @@ impl<S: Store> Node<S> {
         for missing in page {
             // Payloads that are wanted already are skipped: a new candidate would end the pause of a want whose holders
             // are all away.
-            if !self.transfers.wants(missing.hash) && !self.is_beyond_share(missing.key, 0) {
-                let origin = self.names(&missing)?;
+            if !self.transfers.wants(missing.hash)
+                && !self.placement.is_beyond_share(&self.membership, self.records.store(), missing.key, 0)
+            {
+                let origin = self.records.origin_of(&missing)?;
                 self.transfers.want(missing, origin.as_slice(), None, now.instant);
             }
         }
@@ -173,8 +172,8 @@ impl<S: Store> Node<S> {
             match self.transfers.choose(hash, &self.membership, &mut self.rng) {
                 Choice::AllBusy => self.transfers.block(hash),
                 // A review wants the payload again if this node still has to keep it.
-                Choice::Nobody if self.placing.copies.is_some() && !self.transfers.is_coming(hash) => {
-                    self.placing.agenda.include(hash, now.instant);
+                Choice::Nobody if self.placement.copies().is_some() && !self.transfers.is_coming(hash) => {
+                    self.placement.on_no_holder(now.instant, hash);
                     tell_no_holder(self.transfers.drop_want(hash), out);
                 }
                 Choice::Nobody => {
@@ -184,14 +183,14 @@ impl<S: Store> Node<S> {
                     tell_no_holder(waiters, out);
                     if self.credentials.is_some()
                         && !is_planted(Bug::FirstSizeKept)
-                        && let Some(named) = self.as_any_owner_names(hash)?
+                        && let Some(named) = self.with_placement(now, out, |placement, cx| placement.as_any_owner_names(cx, hash))?
                     {
                         self.transfers.try_next(named);
                     }
                 }
                 // The version was covered meanwhile, so this node does not need these bytes. Clients that wait for a
                 // transfer under way may still have them.
-                Choice::Holder(_) if self.names(&missing)?.is_none() => {
+                Choice::Holder(_) if self.records.origin_of(&missing)?.is_none() => {
                     if self.transfers.is_coming(hash) {
                         self.transfers.pause(hash, now.instant);
                     } else {
@@ -208,14 +207,6 @@ impl<S: Store> Node<S> {
             }
         }
         Ok(())
-    }
-
-    /// The origin of a live version that names the payload; `None` if none names it any more.
-    pub(super) fn names(&self, missing: &Missing) -> Result<Option<NodeId>, StoreFault> {
-        let record = self.records.record(missing.key)?;
-        let naming =
-            |version: &&crate::model::version::Version| version.content.payload().is_some_and(|payload| payload.hash == missing.hash);
-        Ok(record.versions().iter().find(naming).map(|version| version.origin))
     }
 
     /// Pushes a fresh record to a few random live peers, but not to those it came from.
@@ -262,7 +253,7 @@ impl<S: Store> Node<S> {
             for (receipt, to) in owed {
                 let Some(version) = record.version_or_successor(receipt.version) else { continue };
                 let hash = version.content.payload().map(|payload| payload.hash);
-                let here = hash.map_or(Ok(true), |hash| self.keeps(hash))?;
+                let here = hash.map_or(Ok(true), |hash| self.records.keeps(hash))?;
                 let here = here || is_planted(Bug::ReceiptWithoutPayload);
                 if here && !self.records.is_pending(key) {
                     due.entry(to).or_default().push(receipt);
@@ -284,7 +275,7 @@ impl<S: Store> Node<S> {
     fn seek_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
         self.settle_copies(now.instant, out);
         for ask in self.copies.due(now.instant) {
-            let peers = match self.receivers(ask.key, ask.receipt.version)? {
+            let peers = match self.placement.receivers(&self.membership, &self.records, ask.key, ask.receipt.version)? {
                 Some(keepers) => keepers.into_iter().filter(|keeper| !ask.asked.contains(keeper)).collect(),
                 None => self.membership.pick_some(ask.count, &ask.asked, &mut self.rng),
             };

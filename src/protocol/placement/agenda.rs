@@ -24,7 +24,7 @@ const DOUBLINGS: u32 = 5;
 const AFTER_OVERFLOW: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(super) struct Agenda {
     /// How often each listed payload was reviewed.
     reviews: BTreeMap<ContentHash, u32>,
     /// The listed payloads that are not under review.
@@ -38,7 +38,7 @@ pub(crate) struct Agenda {
 
 impl Agenda {
     /// Something has happened to a payload, so it is reviewed soon.
-    pub(crate) fn note(&mut self, hash: ContentHash, now: Instant) {
+    pub(super) fn note(&mut self, hash: ContentHash, now: Instant) {
         // Frequent writes of the same bytes must not postpone their review.
         let soon = now + FIRST_PAUSE;
         let at = self.due.remove(hash).map_or(soon, |due| due.min(soon));
@@ -46,19 +46,19 @@ impl Agenda {
     }
 
     /// The same without a pause.
-    pub(crate) fn hurry(&mut self, hash: ContentHash, now: Instant) {
+    pub(super) fn hurry(&mut self, hash: ContentHash, now: Instant) {
         self.list(hash, 0, now);
     }
 
     /// Lists a payload, unless it is listed.
-    pub(crate) fn include(&mut self, hash: ContentHash, now: Instant) {
+    pub(super) fn include(&mut self, hash: ContentHash, now: Instant) {
         if !self.reviews.contains_key(&hash) {
             self.note(hash, now);
         }
     }
 
     /// A review has left something to do. The pause is random, so that two nodes do not keep refusing each other.
-    pub(crate) fn put_off(&mut self, hash: ContentHash, is_short: bool, now: Instant, rng: &mut ChaCha8Rng) {
+    pub(super) fn put_off(&mut self, hash: ContentHash, is_short: bool, now: Instant, rng: &mut ChaCha8Rng) {
         let reviews = self.reviews(hash).unwrap_or(0);
         let pause = FIRST_PAUSE * (1 << reviews.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
         if self.list(hash, reviews.saturating_add(1), now + pause) && is_short {
@@ -80,7 +80,7 @@ impl Agenda {
     }
 
     /// A review has found nothing to do. If the payload was noted meanwhile, it stays listed.
-    pub(crate) fn settle(&mut self, hash: ContentHash) {
+    pub(super) fn settle(&mut self, hash: ContentHash) {
         self.short.remove(&hash);
         if !self.due.contains(hash) {
             self.reviews.remove(&hash);
@@ -88,22 +88,22 @@ impl Agenda {
     }
 
     /// How often a payload was reviewed; `None` if it is not listed.
-    pub(crate) fn reviews(&self, hash: ContentHash) -> Option<u32> {
+    pub(super) fn reviews(&self, hash: ContentHash) -> Option<u32> {
         self.reviews.get(&hash).copied()
     }
 
     /// Takes payloads that are due. The caller settles each one or puts it off.
-    pub(crate) fn take_due(&mut self, now: Instant, most: usize) -> BTreeSet<ContentHash> {
+    pub(super) fn take_due(&mut self, now: Instant, most: usize) -> BTreeSet<ContentHash> {
         std::iter::from_fn(|| self.due.pop_due(now)).take(most).collect()
     }
 
     /// Asks for a sweep. One that is under way ends first.
-    pub(crate) fn sweep(&mut self, now: Instant) {
+    pub(super) fn sweep(&mut self, now: Instant) {
         self.next_sweep = Some(now);
     }
 
     /// Takes the next page of a sweep, if one is due. `read` gets the payload after which the page begins.
-    pub(crate) fn take_page<E>(
+    pub(super) fn take_page<E>(
         &mut self,
         now: Instant,
         most: usize,
@@ -118,17 +118,17 @@ impl Agenda {
         Ok(page)
     }
 
-    pub(crate) fn is_sweeping(&self) -> bool {
+    pub(super) fn is_sweeping(&self) -> bool {
         self.behind.is_some() || self.next_sweep.is_some()
     }
 
     /// How many payloads are listed, and how many of them have too few copies.
-    pub(crate) fn counts(&self) -> (usize, usize) {
+    pub(super) fn counts(&self) -> (usize, usize) {
         (self.reviews.len(), self.short.len())
     }
 
     /// When the next review is due.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         [self.behind.map(|_| Instant(0)), self.next_sweep, self.due.first()].into_iter().flatten().min()
     }
 }

@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 
 use crate::model::calls::Token;
 use crate::model::error::StoreFault;
-use crate::model::ids::{BlobId, ContentHash};
+use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key};
 use crate::model::record::Record;
 use crate::model::summary::Summary;
+use crate::model::version::Version;
 use crate::planted::{Bug, is_planted};
-use crate::store::Store;
+use crate::store::{Missing, Store};
 
 /// Most records whose persisting is under way at once: two full batches of the node's writer, one being committed and
 /// one behind it. The keys of a batch are scattered over the indexes, so in a larger batch more of them share a page
@@ -162,6 +163,18 @@ impl<S: Store> Records<S> {
     /// Whether the payload is here durably.
     pub fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
         self.store.holds(hash)
+    }
+
+    /// The origin of a live version that names the payload; `None` if none names it any more.
+    pub(crate) fn origin_of(&self, missing: &Missing) -> Result<Option<NodeId>, StoreFault> {
+        let record = self.record(missing.key)?;
+        let naming = |version: &&Version| version.content.payload().is_some_and(|payload| payload.hash == missing.hash);
+        Ok(record.versions().iter().find(naming).map(|version| version.origin))
+    }
+
+    /// Whether the payload is here durably, and is not cache.
+    pub(crate) fn keeps(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+        Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
     /// Replaces the record `before` of `key` as part of the persist `token`. `own`: the record holds a new version of

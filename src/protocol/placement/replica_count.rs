@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::io::{Outbox, Output, Reply};
+use super::{Asked, Context, Placement};
+use crate::io::{Output, Reply};
 use crate::model::calls::ClientCall;
 use crate::model::error::StoreFault;
 use crate::model::ids::{ContentHash, NodeId};
-use crate::model::time::Now;
-use crate::node::{Node, Purpose};
 use crate::store::{Missing, Store};
+use crate::sync::records::Records;
 use crate::wire::{Keeps, MAX_COUNTED, Request};
 
 /// How many members are asked besides the likely holders: for a client, and in a search.
@@ -38,39 +38,38 @@ impl Census {
     }
 }
 
-impl<S: Store> Node<S> {
+impl Placement {
     /// Begins a census for a client, or else for a review.
-    pub(super) fn begin_census(&mut self, client: Option<ClientCall>, mut payloads: Vec<Missing>, out: &mut Outbox) {
+    pub(crate) fn begin_census(&mut self, cx: &mut Context<'_, impl Store>, client: Option<ClientCall>, mut payloads: Vec<Missing>) {
         payloads.truncate(MAX_COUNTED);
-        let others = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
+        let others = cx.members.pick_some(MAX_ASKED, &[], cx.rng);
         let mut questions: BTreeMap<NodeId, Keeps> = BTreeMap::new();
         for Missing { hash, size, .. } in &payloads {
-            let is_overdue = self.placing.agenda.reviews(*hash) >= Some(SEARCH_AFTER) && !self.transfers.wants(*hash);
-            let is_wide = client.is_some() || is_overdue && self.keeps(*hash) == Ok(false);
-            let others = others.iter().filter(|peer| is_wide && self.membership.has_met(**peer));
-            for peer in self.likely_holders(*hash, *size).iter().flatten().chain(others) {
+            let is_overdue = self.agenda.reviews(*hash) >= Some(SEARCH_AFTER) && !cx.transfers.wants(*hash);
+            let is_wide = client.is_some() || is_overdue && cx.records.keeps(*hash) == Ok(false);
+            let others = others.iter().filter(|peer| is_wide && cx.members.has_met(**peer));
+            for peer in self.likely_holders(cx.members, *hash, *size).iter().flatten().chain(others) {
                 questions.entry(*peer).or_default().hashes.insert(*hash);
             }
         }
         let mut census = Census { payloads, ..Census::default() };
         for (peer, question) in questions {
-            if let Some(target) = self.membership.target(peer) {
+            if cx.call(peer, Request::Keeps(question), Asked::Census(client)) {
                 census.open.insert(peer);
-                self.call(target, Request::Keeps(question), Purpose::Census(peer, client), out);
             }
         }
-        self.placing.censuses.insert(client, census);
+        self.censuses.insert(client, census);
     }
 
     /// A peer asks which of these payloads this node keeps.
-    pub(super) fn on_keeps(&self, asked: Keeps) -> Result<Keeps, StoreFault> {
-        let kept = asked.hashes.into_iter().filter_map(|hash| self.keeps(hash).map(|keeps| keeps.then_some(hash)).transpose());
+    pub(crate) fn on_keeps(records: &Records<impl Store>, asked: Keeps) -> Result<Keeps, StoreFault> {
+        let kept = asked.hashes.into_iter().filter_map(|hash| records.keeps(hash).map(|keeps| keeps.then_some(hash)).transpose());
         Ok(Keeps { hashes: kept.collect::<Result<_, _>>()? })
     }
 
     /// A peer has answered, or the call has failed.
     pub(super) fn on_counted(&mut self, peer: NodeId, client: Option<ClientCall>, answer: Option<Keeps>) {
-        if let Some(census) = self.placing.censuses.get_mut(&client) {
+        if let Some(census) = self.censuses.get_mut(&client) {
             census.open.remove(&peer);
             census.has_gaps |= answer.is_none();
             census.answers.extend(answer.map(|keeps| (peer, keeps)));
@@ -78,21 +77,16 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends the censuses that wait for no more answers.
-    pub(super) fn end_censuses(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
-        for (client, census) in Vec::from_iter(self.placing.censuses.extract_if(.., |_, census| census.open.is_empty())) {
-            let count = |payload: &Missing| Ok(census.keeping(payload.hash).len() + usize::from(self.keeps(payload.hash)?));
+    pub(super) fn end_censuses(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreFault> {
+        for (client, census) in Vec::from_iter(self.censuses.extract_if(.., |_, census| census.open.is_empty())) {
+            let count = |payload: &Missing| Ok(census.keeping(payload.hash).len() + usize::from(cx.records.keeps(payload.hash)?));
             match client {
                 Some(call) => {
-                    out.push(Output::Reply(call, Reply::Count(Some(census.payloads.iter().map(count).collect::<Result<_, _>>()?))))
+                    cx.output(Output::Reply(call, Reply::Count(Some(census.payloads.iter().map(count).collect::<Result<_, _>>()?))))
                 }
-                None => self.end_review(now, &census, out)?,
+                None => self.end_review(cx, &census)?,
             }
         }
         Ok(())
-    }
-
-    /// The node stops, so clients get no count.
-    pub(super) fn drop_censuses(&mut self, out: &mut Outbox) {
-        out.extend(std::mem::take(&mut self.placing.censuses).into_keys().flatten().map(|call| Output::Reply(call, Reply::Count(None))));
     }
 }

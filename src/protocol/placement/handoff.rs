@@ -12,15 +12,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::{Asked, Context, Effect, Pending, Placement};
 use crate::io::{Outbox, Output, Persist};
-use crate::membership::allowance;
+use crate::membership::{Membership, allowance};
 use crate::model::calls::PeerCall;
 use crate::model::error::StoreFault;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::keeping::{KeepingChange, Names};
 use crate::model::rendezvous::suffice;
-use crate::model::time::{Instant, Now};
-use crate::node::{After, Node, Purpose};
+use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};
 use crate::sync::reconciliation::BUSY;
@@ -91,88 +91,95 @@ impl LettingGo {
     }
 }
 
-impl<S: Store> Node<S> {
+impl Placement {
     /// Whether the copies of these different peers are enough for the network.
-    pub(super) fn suffice<'a>(&self, peers: impl IntoIterator<Item = &'a NodeId>) -> bool {
-        let owners = peers.into_iter().filter_map(|id| self.membership.owner_of(*id));
+    pub(super) fn suffice<'a>(&self, members: &Membership, peers: impl IntoIterator<Item = &'a NodeId>) -> bool {
+        let owners = peers.into_iter().filter_map(|id| members.owner_of(*id));
         self.settings().copies.number().is_some_and(|copies| suffice(owners, copies))
     }
 
     /// Marks copies, and asks their keepers.
-    pub(super) fn begin_leaving(&mut self, now: Now, copies: Vec<(&Missing, Vec<NodeId>)>, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn begin_leaving(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        copies: Vec<(&Missing, Vec<NodeId>)>,
+    ) -> Result<(), StoreFault> {
         let (mut questions, mut bytes) = (BTreeMap::<NodeId, BTreeMap<_, _>>::new(), 0);
         for (&Missing { hash, size, .. }, keepers) in copies {
             if bytes > 0 && bytes + size > MAX_READ {
-                self.placing.agenda.hurry(hash, now.instant);
-            } else if let Some(names) = self.records.store().names(hash)? {
+                self.agenda.hurry(hash, cx.now.instant);
+            } else if let Some(names) = cx.records.store().names(hash)? {
                 bytes += size;
-                self.placing.letting_go.marked.insert(hash, names);
+                self.letting_go.marked.insert(hash, names);
                 keepers.into_iter().for_each(|keeper| _ = questions.entry(keeper).or_default().insert(hash, names));
             }
         }
-        let number = self.number();
-        self.placing.letting_go.question = self.placing.letting_go.is_under_way().then_some((number, now.instant));
+        let number = cx.ids.next();
+        self.letting_go.question = self.letting_go.is_under_way().then_some((number, cx.now.instant));
         for (peer, copies) in questions {
-            if let Some(target) = self.membership.target(peer) {
-                self.placing.letting_go.open.insert(peer);
-                self.call(target, Request::Leaving(Leaving { copies }), Purpose::Leaving(peer, number), out);
+            if cx.call(peer, Request::Leaving(Leaving { copies }), Asked::Leaving(number)) {
+                self.letting_go.open.insert(peer);
             }
         }
         Ok(())
     }
 
     /// When all keepers have answered or the time is up, lets go of the copies that enough of them have.
-    pub(super) fn end_leaving(&mut self, now: Now, out: &mut Outbox) {
-        let LettingGo { question, open, .. } = &mut self.placing.letting_go;
-        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || now.instant >= *asked + PATIENCE) else { return };
+    pub(super) fn end_leaving(&mut self, cx: &mut Context<'_, impl Store>) {
+        let LettingGo { question, open, .. } = &mut self.letting_go;
+        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + PATIENCE) else { return };
         open.clear();
-        let LettingGo { marked, here, .. } = &self.placing.letting_go;
-        let is_safe = |hash| now.instant <= asked + VALID && here.get(hash).is_some_and(|peers| self.suffice(peers));
+        let LettingGo { marked, here, .. } = &self.letting_go;
+        let is_safe = |hash| cx.now.instant <= asked + VALID && here.get(hash).is_some_and(|peers| self.suffice(cx.members, peers));
         let keeping: Vec<_> =
             marked.iter().filter(|(hash, _)| is_safe(*hash)).map(|(hash, names)| (*hash, KeepingChange::LetGo(*names))).collect();
         if keeping.is_empty() {
-            return self.placing.letting_go.unmark();
+            return self.letting_go.unmark();
         }
-        self.persist(Persist { keeping, ..Persist::default() }, After { unmarks: true, ..After::default() }, out);
+        self.persist(cx, Persist { keeping, ..Persist::default() }, Pending { unmarks: true, ..Pending::default() });
     }
 
     /// A peer wants to leave copies. The answer waits until the disk has read this node's.
-    pub(super) fn on_leaving(
+    pub(crate) fn on_leaving(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_, impl Store>,
         peer: NodeId,
         call: PeerCall,
         asked: Leaving,
-        out: &mut Outbox,
     ) -> Result<(), StoreFault> {
-        let (account, LettingGo { readings, whole, .. }) = (self.membership.account(peer), &mut self.placing.letting_go);
-        if self.leaving || readings.len() >= MAX_READINGS || readings.values().any(|(other, _)| *other == account) {
-            out.push(Output::Answer(call, Err(BUSY)));
+        let (account, LettingGo { readings, whole, .. }) = (cx.members.account(peer), &mut self.letting_go);
+        if readings.len() >= MAX_READINGS || readings.values().any(|(other, _)| *other == account) {
+            cx.output(Output::Answer(call, Err(BUSY)));
             return Ok(());
         }
-        whole.retain(|_, until| *until > now.instant);
+        whole.retain(|_, until| *until > cx.now.instant);
         let (mut unread, mut bytes) = (Vec::new(), 0);
         for hash in asked.copies.keys().filter(|hash| !whole.contains_key(hash)) {
-            if let Some(copy) = self.records.store().copy(*hash)?.filter(|_| bytes <= MAX_READ) {
+            if let Some(copy) = cx.records.store().copy(*hash)?.filter(|_| bytes <= MAX_READ) {
                 bytes += copy.size;
                 unread.push(*hash);
             }
         }
         readings.insert(call, (account, asked));
-        self.charge(now, peer, allowance::of_reading(bytes));
-        out.push(Output::Inspect(call, unread));
+        cx.effects.push(Effect::Charge(peer, allowance::of_reading(bytes)));
+        cx.output(Output::Inspect(call, unread));
         Ok(())
     }
 
     /// The disk has read copies for a peer's question, and found these whole.
-    pub(super) fn on_inspected(&mut self, now: Now, call: PeerCall, read: &[ContentHash], out: &mut Outbox) -> Result<(), StoreFault> {
-        let (store, state) = (self.records.store(), &mut self.placing.letting_go);
+    pub(crate) fn on_inspected(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        call: PeerCall,
+        read: &[ContentHash],
+    ) -> Result<(), StoreFault> {
+        let (store, state) = (cx.records.store(), &mut self.letting_go);
         let Some((_, asked)) = state.readings.remove(&call) else { return Ok(()) };
         let mut here = Keeps::default();
         for (hash, names) in asked.copies {
             let Some(copy) = store.copy(hash)? else { continue };
             if read.contains(&hash) && copy.size > MAX_READ {
-                state.whole.insert(hash, now.instant + REMEMBERED + Duration::from_secs(copy.size / SLOW_READ));
+                state.whole.insert(hash, cx.now.instant + REMEMBERED + Duration::from_secs(copy.size / SLOW_READ));
             }
             let is_whole = read.contains(&hash) || state.whole.contains_key(&hash);
             let stays = (copy.is_kept || is_planted(Bug::CacheCounted)) && !state.is_marked(hash);
@@ -180,7 +187,7 @@ impl<S: Store> Node<S> {
                 here.hashes.insert(hash);
             }
         }
-        out.push(Output::Answer(call, Ok(self.envelope(Answer::Keeps(here)))));
+        cx.effects.push(Effect::Answer(call, Answer::Keeps(here)));
         Ok(())
     }
 }

@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 
+use super::{Context, Effect, Placement, payload_of};
 use crate::io::{Outbox, Output, Reply};
+use crate::membership::Membership;
 use crate::model::calls::ClientCall;
 use crate::model::error::StoreFault;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::rendezvous::Ranking;
-use crate::model::time::{Instant, Now};
+use crate::model::time::Instant;
 use crate::model::version::VersionId;
-use crate::node::Node;
 use crate::placement::receipts::{MAX_WAITING, PATIENCE};
 use crate::store::{Missing, Store};
 use crate::wire::Receipt;
@@ -47,91 +48,90 @@ impl SecondCopies {
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.0.values().map(|wait| wait.ask_at).min()
     }
-
-    /// A trusted peer has sent a receipt.
-    pub(super) fn on_receipt(&mut self, receipt: Receipt, out: &mut Outbox) {
-        out.extend(self.0.extract_if(.., |_, wait| wait.receipt == receipt).map(|(call, _)| reply(call, true)));
-    }
-
-    /// Fails all waits, because the node stops.
-    pub(super) fn stop(&mut self, out: &mut Outbox) {
-        out.extend(std::mem::take(&mut self.0).into_keys().map(|call| reply(call, false)));
-    }
 }
 
 fn reply(call: ClientCall, is_replicated: bool) -> Output {
     Output::Reply(call, Reply::Replicated(is_replicated))
 }
 
-impl<S: Store> Node<S> {
-    pub(super) fn on_replicate(
+impl Placement {
+    /// A trusted peer has sent a receipt.
+    pub(crate) fn on_receipt(&mut self, receipt: Receipt, out: &mut Outbox) {
+        out.extend(self.second_copies.0.extract_if(.., |_, wait| wait.receipt == receipt).map(|(call, _)| reply(call, true)));
+    }
+
+    /// Fails all waits, because the node stops.
+    pub(crate) fn fail_second_copies(&mut self, out: &mut Outbox) {
+        out.extend(std::mem::take(&mut self.second_copies.0).into_keys().map(|call| reply(call, false)));
+    }
+
+    pub(crate) fn on_replicate(
         &mut self,
-        now: Now,
+        cx: &mut Context<'_, impl Store>,
         call: ClientCall,
         id: BlobId,
         version: VersionId,
-        out: &mut Outbox,
+        is_stopping: bool,
     ) -> Result<(), StoreFault> {
-        let payload = self.payload_of(self.records.key(id), version).inspect_err(|_| out.push(reply(call, false)))?;
+        let payload = payload_of(cx.records, cx.records.key(id), version).inspect_err(|_| cx.output(reply(call, false)))?;
         let size = payload.map_or(0, |payload| payload.size);
-        if self.concluding || self.leaving || self.second_copies.0.len() >= MAX_WAITING {
-            out.push(reply(call, self.eligible_peers(size).is_empty()));
+        if is_stopping || self.second_copies.0.len() >= MAX_WAITING {
+            cx.output(reply(call, self.eligible_peers(cx.members, size).is_empty()));
             return Ok(());
         }
         // The payloads of the clients that wait already share the link with this one.
         let backlog = self.second_copies.0.values().map(|wait| wait.size).fold(size, u64::saturating_add);
-        let until = now.instant + BASE_TIMEOUT + Duration::from_secs(backlog / BYTES_PER_SECOND);
-        self.second_copies.0.insert(call, Wait { receipt: Receipt { id, version }, size, ask_at: now.instant, until });
+        let until = cx.now.instant + BASE_TIMEOUT + Duration::from_secs(backlog / BYTES_PER_SECOND);
+        self.second_copies.0.insert(call, Wait { receipt: Receipt { id, version }, size, ask_at: cx.now.instant, until });
         Ok(())
     }
 
     /// Asks peers for the receipts that are still missing, and ends the waits that are over.
-    pub(super) fn seek_second_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
-        let due = self.second_copies.0.iter_mut().filter(|(_, wait)| wait.ask_at <= now.instant).map(|(call, wait)| {
-            wait.ask_at = now.instant + PATIENCE;
+    pub(crate) fn seek_second_copies(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreFault> {
+        let due = self.second_copies.0.iter_mut().filter(|(_, wait)| wait.ask_at <= cx.now.instant).map(|(call, wait)| {
+            wait.ask_at = cx.now.instant + PATIENCE;
             (*call, wait.receipt, wait.size, wait.until)
         });
         for (call, receipt, size, until) in due.collect::<Vec<_>>() {
-            let eligible = self.eligible_peers(size);
-            if eligible.is_empty() || until <= now.instant {
+            let eligible = self.eligible_peers(cx.members, size);
+            if eligible.is_empty() || until <= cx.now.instant {
                 self.second_copies.0.remove(&call);
-                out.push(reply(call, eligible.is_empty()));
+                cx.output(reply(call, eligible.is_empty()));
                 continue;
             }
-            let key = self.records.key(receipt.id);
-            let payload = self.payload_of(key, receipt.version)?;
-            for peer in self.peers_to_ask(eligible, payload) {
-                self.spread.push(peer, key, Some(receipt));
+            let key = cx.records.key(receipt.id);
+            let payload = payload_of(cx.records, key, receipt.version)?;
+            for peer in self.peers_to_ask(cx, eligible, payload) {
+                cx.effects.push(Effect::Push(peer, key, receipt));
             }
         }
         Ok(())
     }
 
-    fn eligible_peers(&self, size: u64) -> Vec<NodeId> {
+    fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
         if self.settings().copies.number() == Some(1) {
             return vec![];
         }
         // Nodes make no offers while the network keeps all copies, and a newcomer's offer may not have arrived.
-        let offer = |id| self.placing.sites.iter().find(|site| site.id == id).map(|site| &site.offer);
+        let offer = |id| self.sites.iter().find(|site| site.id == id).map(|site| &site.offer);
         let has_room = |id| offer(id).is_none_or(|offer| offer.gives() && offer.fits(size));
-        let others = self.membership.others().map(|(member, _)| member.id);
-        others.filter(|id| self.membership.is_live(*id) && self.membership.trusts(*id) && has_room(*id)).collect()
+        let others = members.others().map(|(member, _)| member.id);
+        others.filter(|id| members.is_live(*id) && members.trusts(*id) && has_room(*id)).collect()
     }
 
     /// The keepers among the eligible peers. Peers that have stopped answering are asked only if there are no others.
-    fn peers_to_ask(&mut self, mut peers: Vec<NodeId>, payload: Option<Missing>) -> Vec<NodeId> {
-        if peers.iter().any(|id| self.membership.is_probed(*id)) {
-            peers.retain(|id| self.membership.is_probed(*id));
+    fn peers_to_ask(&self, cx: &mut Context<'_, impl Store>, mut peers: Vec<NodeId>, payload: Option<Missing>) -> Vec<NodeId> {
+        if peers.iter().any(|id| cx.members.is_probed(*id)) {
+            peers.retain(|id| cx.members.is_probed(*id));
         }
-        if let (Some(copies), Some(Missing { hash, .. })) = (self.placing.copies, payload) {
-            let mut keepers =
-                Ranking::new(hash, &self.placing.sites).keepers(copies, |site| site.id == self.id() || peers.contains(&site.id));
-            keepers.retain(|id| *id != self.id());
+        if let (Some(copies), Some(Missing { hash, .. })) = (self.copies, payload) {
+            let mut keepers = Ranking::new(hash, &self.sites).keepers(copies, |site| site.id == cx.me() || peers.contains(&site.id));
+            keepers.retain(|id| *id != cx.me());
             if !keepers.is_empty() {
                 return keepers;
             }
         }
-        peers.shuffle(&mut self.rng);
+        peers.shuffle(cx.rng);
         peers.truncate(ASKED);
         peers
     }

@@ -1,0 +1,174 @@
+//! How the layout changes, and how it reaches the other nodes.
+//!
+//! 1. The node that founds the message history gives a new network its settings.
+//! 2. Only the founder's nodes change the settings, and a node takes them only from a node that it trusts.
+//! 3. A node takes an offer from a node that speaks for the offer's owner. It never takes its own from another.
+//! 4. A node sends its own changes to a few peers at once. Exchanges find every other difference.
+
+use std::time::Duration;
+
+use super::{Asked, Context, Effect, Pending, Placement};
+use crate::io::{Output, Persist, Reply};
+use crate::membership::allowance;
+use crate::model::calls::ClientCall;
+use crate::model::error::StoreFault;
+use crate::model::horizon::MODEST;
+use crate::model::ids::NodeId;
+use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutFault, NetworkSettings, Offer};
+use crate::model::member::MemberState;
+use crate::model::owner::OwnerId;
+use crate::model::rendezvous::Site;
+use crate::store::Store;
+use crate::wire::{MAX_COUNTED, Request};
+
+/// How many peers hear of a change at once.
+const TOLD: usize = 8;
+/// How often a node looks at its space, its damaged copies and the absent nodes.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Placement {
+    /// An operator changes the layout. The reply waits for the disk.
+    pub(crate) fn on_layout_change(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, change: LayoutChange) {
+        let (held, refusal) = (self.settings(), |fault| Output::Reply(call, Reply::Layout(Err(fault))));
+        match change {
+            LayoutChange::Settings(..) if cx.members.me().owner() != OwnerId::FOUNDER => return cx.output(refusal(LayoutFault::Guest)),
+            LayoutChange::Drain(true) if held.copies == CopyCount::All => return cx.output(refusal(LayoutFault::AllCopies)),
+            LayoutChange::Settings(copies, away) => {
+                let (copies, away) = (copies.unwrap_or(held.copies), away.unwrap_or(held.away));
+                self.layout.settings = Some(NetworkSettings { serial: cx.now.wall.0.max(held.serial + 1), copies, away });
+            }
+            LayoutChange::Drain(draining) => self.next_offer(cx.me()).draining = draining,
+        }
+        self.renew_offer(cx);
+        self.announce_layout(cx, Some(call));
+    }
+
+    /// Brings the layout up to date with this node's disk and with the members.
+    pub(crate) fn survey(&mut self, cx: &mut Context<'_, impl Store>, founded_history: bool) -> Result<(), StoreFault> {
+        if let (None, Some(copies)) = (self.layout.settings, self.config.copies)
+            && founded_history
+            && cx.members.me().owner() == OwnerId::FOUNDER
+        {
+            self.layout.settings = Some(NetworkSettings { copies, ..NetworkSettings::default() });
+            self.renew_offer(cx);
+            self.announce_layout(cx, None);
+        }
+        if cx.now.instant < self.next_survey {
+            return Ok(());
+        }
+        self.next_survey = cx.now.instant + SURVEY_INTERVAL;
+        let overdrawn = self.overdrawn_guests(cx.members, cx.records.store());
+        if overdrawn != self.overdrawn {
+            self.overdrawn = overdrawn;
+            self.agenda.sweep(cx.now.instant);
+            self.list_sites(cx);
+        }
+        if self.renew_offer(cx) | self.pass_over_absent(cx) {
+            self.announce_layout(cx, None);
+        } else if self.members != Some(cx.members.fingerprint()) {
+            self.list_sites(cx);
+        }
+        if self.copies.is_some() {
+            for hash in cx.records.store().damaged(MAX_COUNTED)? {
+                self.agenda.include(hash, cx.now.instant);
+            }
+        }
+        Ok(())
+    }
+
+    /// This node's offer, with the next serial.
+    fn next_offer(&mut self, me: NodeId) -> &mut Offer {
+        let offer = self.layout.offers.entry(me).or_default();
+        offer.serial += 1;
+        offer
+    }
+
+    /// Makes a new offer if the last one no longer holds. Returns whether it did.
+    fn renew_offer(&mut self, cx: &Context<'_, impl Store>) -> bool {
+        if self.settings().copies == CopyCount::All {
+            return false;
+        }
+        let (space, held) = (cx.records.store().space(), self.layout.offers.get(&cx.me()).cloned().unwrap_or_default());
+        let offer = Offer { space: space.given, room: held.next_room(space.room), zone: self.config.zone.clone(), away: false, ..held };
+        let is_new = std::mem::take(&mut self.needs_relief) || offer != held || held.serial == 0;
+        if is_new {
+            *self.next_offer(cx.me()) = Offer { serial: held.serial + 1, ..offer };
+        }
+        is_new
+    }
+
+    /// Marks the offers of the nodes that have been away for too long. Returns whether there were any.
+    fn pass_over_absent(&mut self, cx: &mut Context<'_, impl Store>) -> bool {
+        let (away, mut any) = (Duration::from_secs(self.settings().away.into()), false);
+        // A restored node, or one with a new disk, has another id at the same address. The earlier one will not return.
+        let is_replaced = |id: NodeId| cx.members.member(id).is_some_and(|member| member.address == cx.members.me().address);
+        for (id, _) in self.absent.iter().filter(|(id, since)| cx.now.instant.since(**since) >= away || is_replaced(**id)) {
+            if let Some(offer) = self.layout.offers.get_mut(id).filter(|_| !cx.members.is_live(*id)) {
+                (offer.away, any) = (true, true);
+            }
+        }
+        any
+    }
+
+    /// Derives the sites from layout and members. If they have changed, all payloads are reviewed.
+    fn list_sites(&mut self, cx: &mut Context<'_, impl Store>) {
+        let (me, mine, copies) = (cx.me(), cx.members.me().owner(), self.settings().copies.number());
+        let site = |(id, offer): (&NodeId, &Offer)| {
+            let member = cx.members.member(*id).filter(|member| member.state != MemberState::Forgotten)?;
+            Some(Site { id: *id, owner: member.owner(), is_live: member.state.is_live(), offer: offer.clone() })
+        };
+        let mut sites: Vec<Site> = self.layout.offers.iter().filter(|_| copies.is_some()).filter_map(site).collect();
+        // A newcomer may hear of the members before their offers. It must not begin to fetch everything.
+        let nodes = sites.len().max(cx.members.live_count() + 1);
+        let declines_some = !self.overdrawn.is_empty() || sites.iter().any(|site| site.id == me && !site.offer.gives());
+        let copies = copies.filter(|copies| nodes > *copies || declines_some);
+        sites.retain(|site| site.is_live || !site.offer.away);
+
+        let absent = sites.iter().filter(|site| !site.is_live && [OwnerId::FOUNDER, site.owner].contains(&mine));
+        self.absent = absent.map(|site| (site.id, self.absent.get(&site.id).copied().unwrap_or(cx.now.instant))).collect();
+        let is_first = self.members.replace(cx.members.fingerprint()).is_none();
+        let has_changed = is_first || (copies, &sites) != (self.copies, &self.sites);
+        if has_changed && (copies.or(self.copies).is_some() || cx.records.store().space().has_cache) {
+            self.agenda.sweep(cx.now.instant);
+        }
+        (self.copies, self.sites) = (copies, sites);
+    }
+
+    fn keep_layout(&mut self, cx: &mut Context<'_, impl Store>, arranged: Option<ClientCall>) {
+        self.fingerprint = self.layout.fingerprint();
+        self.list_sites(cx);
+        let layout = Some(Box::new(self.layout.clone()));
+        self.persist(cx, Persist { layout, ..Persist::default() }, Pending { arranged, ..Pending::default() });
+    }
+
+    fn announce_layout(&mut self, cx: &mut Context<'_, impl Store>, arranged: Option<ClientCall>) {
+        self.keep_layout(cx, arranged);
+        cx.members.pick_some(TOLD, &[], cx.rng).into_iter().for_each(|peer| self.send_layout(cx, peer));
+    }
+
+    /// Sends the layout to a peer, which answers with its own.
+    pub(crate) fn send_layout(&self, cx: &mut Context<'_, impl Store>, peer: NodeId) {
+        cx.call(peer, Request::Layout(self.layout.clone()), Asked::Layout);
+    }
+
+    /// Takes from a peer's layout what the peer may say.
+    pub(crate) fn merge_layout(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, theirs: Layout) {
+        let (me, is_trusted, layout) = (cx.me(), cx.members.trusts(peer), &mut self.layout);
+        let mut has_changed = is_trusted && theirs.settings > layout.settings;
+        if has_changed {
+            layout.settings = theirs.settings;
+        }
+        for (id, offer) in theirs.offers {
+            let is_believed = cx.members.member(id).is_some_and(|member| cx.members.speaks_for(peer, member.owner()));
+            if is_believed && (is_trusted || offer.serial < MODEST) && layout.offers.get(&id) < Some(&offer) {
+                let held = layout.offers.entry(id).or_default();
+                *held = if id == me { Offer { serial: offer.serial + 1, ..held.clone() } } else { offer };
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            cx.effects.push(Effect::Charge(peer, allowance::CLAIM));
+            if self.renew_offer(cx) { self.announce_layout(cx, None) } else { self.keep_layout(cx, None) }
+        }
+    }
+}

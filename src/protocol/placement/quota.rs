@@ -1,0 +1,64 @@
+//! Contribution: a guest publishes at most what its nodes give, copies counted.
+//!
+//! 1. A guest's node refuses an upload with which the guest would be **overdrawn**.
+//! 2. While a guest is overdrawn, the nodes of other owners begin to keep none of its payloads.
+//! 3. A payload that a trusted node keeps already is exempt. So repairs and drains go on, and no blob loses a copy.
+
+use std::collections::BTreeSet;
+
+use super::Placement;
+use crate::membership::Membership;
+use crate::model::item::RecordKey;
+use crate::model::layout::{Contribution, NoPlace};
+use crate::model::owner::OwnerId;
+use crate::store::Store;
+
+impl Placement {
+    /// What a guest gives, and what it uses if it publishes `more` bytes. `None` for the founder, and while all nodes
+    /// keep everything by the settings.
+    pub(crate) fn contribution(&self, store: &impl Store, guest: OwnerId, more: u64) -> Option<Contribution> {
+        let sites = || self.sites.iter();
+        let copies = self.settings().copies.number().filter(|_| guest != OwnerId::FOUNDER)?;
+        let copies = copies.min(sites().filter(|site| site.offer.gives()).count());
+        // A draining node counts until it is gone. Otherwise no node would take its last uploads.
+        let gives = sites().filter(|site| site.owner == guest).map(|site| site.offer.space).fold(0, u64::saturating_add);
+        Some(Contribution { gives, uses: store.published(guest).saturating_add(more).saturating_mul(copies as u64) })
+    }
+
+    /// Whether a record belongs to another owner that is overdrawn, with `more` bytes that are not on the disk yet.
+    pub(crate) fn is_beyond_share(&self, members: &Membership, store: &impl Store, key: RecordKey, more: u64) -> bool {
+        key.blob.owner().is_some_and(|owner| self.is_overdrawn(members, store, owner, more))
+    }
+
+    /// The other owners that are overdrawn.
+    pub(super) fn overdrawn_guests(&self, members: &Membership, store: &impl Store) -> BTreeSet<OwnerId> {
+        // Only a closed network has owners.
+        let others = members.me().proof.iter().flat_map(|_| members.others());
+        let mut owners: BTreeSet<_> = others.map(|(member, _)| member.owner()).collect();
+        owners.retain(|owner| self.is_overdrawn(members, store, *owner, 0));
+        owners
+    }
+
+    /// A guest without a live node has no new bytes to bring, so it does not count.
+    fn is_overdrawn(&self, members: &Membership, store: &impl Store, owner: OwnerId, more: u64) -> bool {
+        owner != members.me().owner()
+            && self.contribution(store, owner, more).is_some_and(|share| share.is_overdrawn())
+            && members.nodes_of(owner).any(|member| member.state.is_live())
+    }
+
+    /// Why the network does not take an upload of `size` bytes at this node; `None` if it does.
+    pub(crate) fn lack_of_place(&self, members: &Membership, store: &impl Store, size: u64) -> Option<NoPlace> {
+        if let Some(copies) = self.copies {
+            let giving = || self.sites.iter().filter(|site| site.offer.gives());
+            if !giving().any(|site| site.id == members.me().id) {
+                return Some(NoPlace::Draining);
+            }
+            // A guest that says that it is full must not stop the uploads of others.
+            let needed = copies.min(giving().filter(|site| members.trusts(site.id)).count());
+            if giving().filter(|site| site.id == members.me().id || site.offer.fits(size)).count() < needed {
+                return Some(NoPlace::NetworkFull(needed));
+            }
+        }
+        self.contribution(store, members.me().owner(), size).filter(Contribution::is_overdrawn).map(NoPlace::BeyondShare)
+    }
+}
