@@ -13,8 +13,8 @@
 //!    their names again. Conditional writes wait for the disk.
 
 mod admitting;
+mod cas;
 mod commands;
-mod deciding;
 mod exchanging;
 mod expelling;
 mod fetching;
@@ -28,7 +28,6 @@ mod owning;
 mod peers;
 mod placement;
 mod probing;
-mod proposing;
 mod showing;
 mod snapshot;
 mod work;
@@ -40,6 +39,7 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use self::identity::ending;
+use crate::cas::Cas;
 use crate::history::conflict::Conflict;
 use crate::history::replica::{Asked, Replica};
 use crate::io::{
@@ -53,8 +53,7 @@ use crate::membership::duplicates::Uniqueness;
 use crate::membership::lan::Lan;
 use crate::membership::probing::Probes;
 use crate::model::admission::{Credentials, Expulsion};
-use crate::model::calls::Sequence;
-use crate::model::calls::{ClientCall, OwnCall, PeerCall, Token};
+use crate::model::calls::{ClientCall, OwnCall, PeerCall, Sequence, Token};
 use crate::model::error::StoreFault;
 use crate::model::grant::ledger::{Ledger, LedgerFault};
 use crate::model::ids::{NodeId, PublicKey};
@@ -218,8 +217,7 @@ pub struct Node<S> {
     telling: Telling,
     /// See [`Config::standalone`].
     standalone: bool,
-    proposals: proposing::Proposals,
-    unsaved: deciding::Unsaved,
+    cas: Cas,
     visibility: Visibility,
     /// The oldest first.
     showings: Vec<showing::Showing>,
@@ -304,8 +302,7 @@ impl<S: Store> Node<S> {
             telling: Telling::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
             // With fewer seats, two founders could each be a majority of their own.
             standalone: config.standalone && config.voters >= 3,
-            proposals: proposing::Proposals::default(),
-            unsaved: BTreeMap::new(),
+            cas: Cas::default(),
             visibility: Visibility::default(),
             showings: vec![],
             unanswered: vec![],
@@ -420,7 +417,7 @@ impl<S: Store> Node<S> {
         let timers = [
             self.history.deadline(),
             self.telling.deadline(),
-            self.proposals.deadline(),
+            self.cas.deadline(),
             self.visibility.deadline(),
             self.showings.first().map(|showing| showing.until),
             self.membership.deadline(),
@@ -469,7 +466,7 @@ impl<S: Store> Node<S> {
         }
         self.records.on_persisted(token, &after.keys);
         self.on_history_persisted(now, token, out)?;
-        self.on_decisions_persisted(now, token, out)?;
+        self.with_cas(now, out, |cas, cx| cas.on_persisted(cx, token))?;
         self.answer_showings(&after.keys, out)?;
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
@@ -517,7 +514,7 @@ impl<S: Store> Node<S> {
         for (call, ..) in std::mem::take(&mut self.expelling) {
             out.push(Output::Reply(call, Reply::Forget(Err(ForgetFault::Store(fault.clone())))));
         }
-        self.proposals.abandon(out);
+        self.cas.abandon(out);
         self.let_go(out);
         for (call, search) in std::mem::take(&mut self.searches) {
             out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
@@ -530,7 +527,7 @@ impl<S: Store> Node<S> {
     /// a payload learn that there is no holder.
     fn let_go(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
-        self.proposals.stop(out);
+        self.cas.stop(out);
         self.end_showings(Instant(u64::MAX), out);
         self.placement.stop(out);
         self.settle_copies(Instant(u64::MAX), out);

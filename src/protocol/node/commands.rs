@@ -11,12 +11,10 @@ use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::member::is_base_url;
 use crate::model::record::{MAX_BYTES, Record, record_size};
-use crate::model::stamp::Stamp;
 use crate::model::time::{Instant, Now};
-use crate::model::version::{Content, Version};
 use crate::node::{After, Copying, HolderSearch, Node, Purpose};
-use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};
+use crate::sync::write::new_version;
 use crate::wire::{Holds, MembersRequest, Request};
 
 /// How many members are asked whether they hold a payload.
@@ -74,11 +72,13 @@ impl<S: Store> Node<S> {
         }
         // No other node can write a new GUID, so this one can judge its condition alone.
         if write.condition.is_some() && write.blob.is_some() {
-            return self.on_conditional_write(now, call, blob, write);
+            let is_stopping = self.concluding || self.leaving;
+            return self.with_cas(now, out, |cas, cx| cas.on_write(cx, call, blob, write, is_stopping));
         }
         let key = self.records.key(blob);
         let before = self.records.record(key)?;
-        let mut version = match self.new_version(now, key, &write, &before, self.id())? {
+        let me = self.id();
+        let mut version = match new_version(&self.records, &mut self.clock, now, key, &write, &before, me)? {
             Ok(version) => version,
             Err(fault) => return Ok(Err(fault)),
         };
@@ -97,49 +97,6 @@ impl<S: Store> Node<S> {
         let write_after = Some((call, written, key, Copying { wanted: write.copies, timeout: write.timeout }));
         self.persist_records(vec![(key, before, record)], true, After { write: write_after, ..After::default() }, out);
         Ok(Ok(()))
-    }
-
-    /// The version by which `origin` does a write over the record `before`. The inner error is for the client.
-    pub(super) fn new_version(
-        &mut self,
-        now: Now,
-        key: RecordKey,
-        write: &Write,
-        before: &Record,
-        origin: NodeId,
-    ) -> Result<Result<Version, WriteFault>, StoreFault> {
-        let content = match new_content(write, before) {
-            Ok(content) => content,
-            Err(fault) => return Ok(Err(fault)),
-        };
-        if let Err(fault) = content.fits(key.blob)
-            && !is_planted(Bug::KeyUnchecked)
-        {
-            return Ok(Err(WriteFault::Object(fault)));
-        }
-        // An upload brings its bytes, but a restored version must find them here: other nodes may delete them
-        // meanwhile, because this version was covered. While this record waits for the disk, the bytes may be here only
-        // for another blob, which is about to let go of them.
-        if let (Change::Restore(_), Content::Payload(payload)) = (&write.change, &content)
-            && (self.records.is_pending(key) || !self.records.holds(payload.hash)?)
-        {
-            return Ok(Err(WriteFault::NotHere(payload.hash)));
-        }
-        let mut clock = before.join();
-        if is_planted(Bug::WinnerCoveredAlone) {
-            clock = before.winner().map(|winner| winner.clock.clone()).unwrap_or_default();
-        }
-        let floor = if is_planted(Bug::StampOfTheTime) { Stamp::default() } else { clock.greatest() };
-        let stamp = self.clock.stamp(now.wall, floor);
-        if stamp >= Stamp::END {
-            return Ok(Err(WriteFault::StampsExhausted));
-        }
-        clock.include(origin, stamp);
-        let restored = if let Change::Restore(version) = &write.change { before.version(*version) } else { None };
-        let more = restored.map(|version| version.more.clone()).unwrap_or_default();
-        let mut version = Version { stamp, origin, content, clock, more };
-        version.compare_seconds(before.versions());
-        Ok(Ok(version))
     }
 
     /// Refuses a write. The refusal reveals the state of the record. If that state includes a change of this node's own
@@ -259,7 +216,7 @@ impl<S: Store> Node<S> {
         self.settle_copies(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
         self.conclude_sayings(out);
-        self.proposals.stop(out);
+        self.cas.stop(out);
         self.retire(now, call, out);
     }
 
@@ -307,25 +264,4 @@ impl<S: Store> Node<S> {
         });
         std::iter::once(me).chain(others).collect()
     }
-}
-
-/// The new content of a blob whose record is `before`, or why the write is refused. The precondition is checked only if
-/// the write could succeed otherwise (RFC 9110 section 13.2.1).
-pub(super) fn new_content(write: &Write, before: &Record) -> Result<Content, WriteFault> {
-    let winner = before.winner();
-    let content = match &write.change {
-        Change::Put(payload) => Content::Payload(payload.clone()),
-        Change::Delete => match winner {
-            None => return Err(WriteFault::Unknown),
-            Some(winner) if winner.content == Content::Tombstone => return Err(WriteFault::Deleted(winner.id())),
-            Some(_) => Content::Tombstone,
-        },
-        Change::Restore(version) => {
-            winner.ok_or(WriteFault::Unknown)?;
-            let source = before.version(*version).and_then(|version| version.content.payload());
-            Content::Payload(source.ok_or(WriteFault::NoSuchVersion)?.clone())
-        }
-    };
-    let live = before.winning_hash();
-    if write.condition.as_ref().is_none_or(|condition| condition.holds(live)) { Ok(content) } else { Err(WriteFault::Unexpected(live)) }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::history::disk::{Founding, HistoryChange};
-use crate::history::message::{Body, Channel, INTERNAL_MEDIA_TYPE, MessageId};
+use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{Asked, Effect, Replica, World};
 use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::io::{AdoptFault, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayFault, Standing};
@@ -164,7 +164,7 @@ impl<S: Store> Node<S> {
                 self.telling.waiting = waiting.into_iter().map(|(id, client)| (names.get(&id).map_or(id, |id| *id), client)).collect();
             }
             Effect::Accepted(id) => {
-                self.proposals.on_saved(id, now.instant, out);
+                self.cas.on_saved(id, now.instant, out);
                 self.on_accepted(id, out);
             }
             // A core that gives up its key no longer writes decisions, so it does not report them either.
@@ -184,7 +184,7 @@ impl<S: Store> Node<S> {
                 // Answers to calls about the old history say nothing about the new one.
                 self.calls.retain(|_, purpose| !matches!(purpose, Purpose::History(..)));
                 self.unanswered.clear();
-                self.proposals.abandon(out);
+                self.cas.abandon(out);
                 out.push(Output::Event(Event::HistoryJoined(founding)));
                 self.telling.apart.remove(&founding.id);
                 let adopting = self.telling.adopting.take();
@@ -271,11 +271,10 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Sends a conditional write. Returns the name of its message, or `None` while too many messages wait.
-    pub(super) fn say_internally(&mut self, now: Now, body: Body, out: &mut Outbox) -> Option<MessageId> {
+    /// The replica has received a conditional write, for which a client waits.
+    pub(super) fn on_appended(&mut self, now: Now, effects: Vec<Effect>, out: &mut Outbox) {
         self.telling.urgent = true;
-        self.with_history(now, out, |replica, world, out| replica.on_local(world, Channel::Ordered, INTERNAL_MEDIA_TYPE.into(), body, out))
-            .ok()
+        effects.into_iter().for_each(|effect| self.perform_effect(now, effect, out));
     }
 
     pub(super) fn on_adopt(&mut self, now: Now, call: ClientCall, id: uuid::Uuid, out: &mut Outbox) {
@@ -399,7 +398,7 @@ impl<S: Store> Node<S> {
             let may_wait = !urgent && history.iter().all(HistoryChange::may_wait);
             let token = Token(self.ids.next());
             let mut persist = Persist { token, history, may_wait, ..Persist::default() };
-            self.decide_delivered(now, &mut persist, out)?;
+            self.with_cas(now, out, |cas, cx| cas.decide_delivered(cx, &mut persist))?;
             self.after.insert(token, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });
             out.push(Output::Persist(persist));
             self.telling.under_way.push_back((token, persists));

@@ -1,0 +1,101 @@
+//! Deciding the conditional writes that the history delivers.
+//!
+//! 1. A decision, its version and the place of its message are one persist. So a node decides no message twice.
+//! 2. Decisions come from the history alone. Gossip may bring their versions earlier, but only from trusted nodes.
+
+use super::write::ConditionalWrite;
+use super::{Cas, Context, Effect};
+use crate::history::disk::HistoryChange;
+use crate::io::{Persist, RecordChange};
+use crate::model::condition::{Decision, Subject};
+use crate::model::error::StoreFault;
+use crate::model::horizon::Horizon;
+use crate::model::ids::NodeId;
+use crate::model::owner::OwnerId;
+use crate::model::stamp::Stamp;
+use crate::model::time::Now;
+use crate::planted::{Bug, is_planted};
+use crate::store::Store;
+use crate::sync::merge::merged;
+
+impl Cas {
+    /// A decision, durable or not.
+    pub(super) fn decision(&self, cx: &Context<'_, impl Store>, subject: Subject) -> Result<Option<Decision>, StoreFault> {
+        match self.unsaved.get(&subject) {
+            Some((decision, _)) => Ok(Some(*decision)),
+            None => cx.records.store().decision(subject),
+        }
+    }
+
+    /// Decides the conditional writes that a persist delivers, and adds the results to it.
+    pub(crate) fn decide_delivered(&mut self, cx: &mut Context<'_, impl Store>, persist: &mut Persist) -> Result<(), StoreFault> {
+        let delivered = |change: &HistoryChange| {
+            let HistoryChange::Deliver(_, message) = change else { return None };
+            Some((message.id, message.conditional_write()?))
+        };
+        for (id, write) in persist.history.iter().filter_map(delivered).collect::<Vec<_>>() {
+            if counts(cx, &write) {
+                let decision = self.decide(cx, id.origin, &write, persist)?;
+                persist.may_wait &= !self.on_decided(id, &write, decision, persist.token);
+            }
+        }
+        if is_planted(Bug::DecisionNotSaved) {
+            persist.decisions.clear();
+        }
+        Ok(())
+    }
+
+    fn decide(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        from: NodeId,
+        write: &ConditionalWrite,
+        persist: &mut Persist,
+    ) -> Result<Option<Decision>, StoreFault> {
+        let request =
+            write.request.filter(|_| !is_planted(Bug::RequestForgotten)).map(|_| Subject { request: write.request, ..write.subject() });
+        if let Some(request) = request
+            && let Some(earlier) = self.decision(cx, request)?
+        {
+            return Ok(Some(earlier));
+        }
+        let Some(decision) = write.decide(self.decision(cx, write.subject())?) else { return Ok(None) };
+        for subject in request.into_iter().chain(write.version.is_some().then(|| write.subject())) {
+            self.unsaved.insert(subject, (decision, persist.token));
+            persist.decisions.push((subject, decision));
+        }
+        add_version(cx, from, write, persist)?;
+        Ok(Some(decision))
+    }
+}
+
+/// Whether a node takes that stamp from that owner. Others would refuse every call with a stamp from too far ahead.
+pub(super) fn is_within_reach(now: Now, owner: OwnerId, stamp: Stamp) -> bool {
+    let horizon = Horizon::at(now.wall);
+    horizon.reaches(stamp) && (owner == OwnerId::FOUNDER || horizon.reaches_easily(stamp))
+}
+
+/// Whether a write counts. If it does not, it is void at every node.
+fn counts(cx: &Context<'_, impl Store>, write: &ConditionalWrite) -> bool {
+    let held = write.seal.as_ref().and_then(|(writer, _)| cx.members.member(writer.id));
+    cx.history_origin() == Some(write.history)
+        && write.is_well_formed()
+        && cx.network().is_none_or(|network| write.is_permitted(network, held))
+}
+
+/// Merges the version of a write that succeeded, and asks the node that proposed it for the bytes.
+fn add_version(cx: &mut Context<'_, impl Store>, from: NodeId, write: &ConditionalWrite, persist: &mut Persist) -> Result<(), StoreFault> {
+    let Some(version) = &write.version else { return Ok(()) };
+    if !is_within_reach(cx.now, write.seal.as_ref().map_or(OwnerId::FOUNDER, |(writer, _)| writer.owner()), version.stamp) {
+        return Ok(());
+    }
+    let key = cx.records.key(write.blob);
+    let before = cx.records.record(key)?;
+    // A decision stands, so a full record drops its last sibling for it.
+    let Some(record) = merged(&before, vec![version.clone()].into(), true) else { return Ok(()) };
+    let state = cx.records.put(key, &before, record.clone(), persist.token, false);
+    persist.records.push(RecordChange { key, record: record.clone(), state });
+    persist.may_wait = false;
+    cx.effects.push(Effect::Merged(from, (key, before, record)));
+    Ok(())
+}

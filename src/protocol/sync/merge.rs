@@ -1,0 +1,56 @@
+//! Merging records.
+
+use crate::model::error::StoreFault;
+use crate::model::item::RecordKey;
+use crate::model::record::{MAX_BYTES, MAX_VERSIONS, Record, record_size};
+use crate::store::Store;
+use crate::sync::records::Records;
+use crate::wire::RecordEntry;
+
+/// The record after others' versions are merged into it; `None` if nothing changes.
+///
+/// Two records of acceptable size may merge into one that no node would accept. Then both nodes keep what they have
+/// until a new write covers it. But if guests can write the blob, a guest could use that to keep nodes apart. So there
+/// both nodes drop the same siblings, those that come last.
+pub(crate) fn merged(before: &Record, versions: Record, of_guests: bool) -> Option<Record> {
+    if before.winner().is_none() {
+        // A record that was read is an antichain already.
+        return Some(versions).filter(|record| record.winner().is_some() && record_size(record) <= MAX_BYTES);
+    }
+    let mut record = before.clone();
+    let is_bearable = |record: &Record| record.versions().len() <= MAX_VERSIONS && record_size(record) <= MAX_BYTES;
+    let changed = record.merge(&versions);
+    while of_guests && !is_bearable(&record) {
+        record.drop_last();
+    }
+    (changed && is_bearable(&record) && record != *before).then_some(record)
+}
+
+/// The records here between the least and the greatest key of a page, so that new ones need not be looked up one by
+/// one.
+#[derive(Debug, Default)]
+pub(crate) struct Present {
+    /// `keys` has every record from the first of these keys to the last.
+    known: Option<(RecordKey, RecordKey)>,
+    keys: Vec<RecordKey>,
+}
+
+impl Present {
+    /// Scans the items once, at most twice as many as the page has.
+    pub(crate) fn scan<S: Store>(entries: &[(RecordKey, RecordEntry)], records: &Records<S>) -> Result<Self, StoreFault> {
+        let keys = || entries.iter().map(|(key, _)| *key);
+        let (Some(least), Some(greatest)) = (keys().min(), keys().max()) else { return Ok(Self::default()) };
+        let limit = entries.len() * 2;
+        let items = records.items(least, limit)?;
+        let end = match items.last() {
+            Some((last, _)) if items.len() == limit => greatest.min(*last),
+            Some(_) | None => greatest,
+        };
+        Ok(Self { known: Some((least, end)), keys: items.into_iter().map(|(key, _)| key).collect() })
+    }
+
+    /// Whether there is certainly no record of that key.
+    pub(crate) fn lacks(&self, key: RecordKey) -> bool {
+        self.known.is_some_and(|(least, end)| (least..=end).contains(&key)) && self.keys.binary_search(&key).is_err()
+    }
+}
