@@ -12,24 +12,16 @@
 //! 5. Its ordered messages are sent while the disk writes them. If the node forgets them in a crash, it does not use
 //!    their names again. Conditional writes wait for the disk.
 
-mod admitting;
 mod cas;
 mod commands;
-mod exchanging;
-mod expelling;
-mod fetching;
-mod granting;
-mod hearing;
 mod history;
-mod identity;
-mod meeting;
-mod merging;
-mod owning;
+mod membership;
 mod peers;
 mod placement;
-mod probing;
-mod showing;
-mod snapshot;
+mod sync;
+#[cfg(test)]
+mod tests;
+mod trust;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +30,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
-use self::identity::ending;
+use self::membership::ending;
 use crate::cas::Cas;
 use crate::history::conflict::Conflict;
 use crate::history::replica::{Asked, Replica};
@@ -220,7 +212,7 @@ pub struct Node<S> {
     cas: Cas,
     visibility: Visibility,
     /// The oldest first.
-    showings: Vec<showing::Showing>,
+    showings: Vec<sync::Showing>,
     /// Failed calls about the history that the replica has not heard of yet.
     unanswered: Vec<(NodeId, Asked)>,
     uniqueness: Uniqueness,

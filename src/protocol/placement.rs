@@ -4,7 +4,7 @@
 //! rendezvous hashing (Schindelhauer, Schomaker: "Weighted Distributed Hash Tables", SPAA 2005).
 //!
 //! 1. Nodes with the same [`layout`] find the same keepers. Nodes that differ may move too much, but lose nothing: only
-//!    the rule in `node/letting_go.rs` ends a kept copy.
+//!    the rule in `placement/handoff.rs` ends a kept copy.
 //! 2. The first keeper belongs to the founder. Further ones come from other zones and other guests, while there are any.
 //! 3. A node without room for a payload is its keeper only if it keeps it already.
 

@@ -5,7 +5,7 @@ use crate::io::Outbox;
 use crate::model::error::StoreFault;
 use crate::model::member::MemberState;
 use crate::model::time::Now;
-use crate::node::merging::Via;
+use crate::node::sync::Via;
 use crate::node::{Copying, Node};
 use crate::store::Store;
 

@@ -1,26 +1,17 @@
 //! Commands of clients.
 
-use crate::io::{
-    Command, Event, Holders, MemberView, NoHolder, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteFault, Written,
-};
+use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteFault, Written};
 use crate::model::admission::NotAdmitted;
 use crate::model::calls::{ClientCall, Token};
 use crate::model::condition::Change;
 use crate::model::error::StoreFault;
-use crate::model::ids::{BlobId, NodeId};
+use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;
-use crate::model::member::is_base_url;
 use crate::model::record::{MAX_BYTES, Record, record_size};
 use crate::model::time::{Instant, Now};
-use crate::node::{After, Copying, HolderSearch, Node, Purpose};
-use crate::store::{Missing, Store};
+use crate::node::{After, Copying, Node};
+use crate::store::Store;
 use crate::sync::write::new_version;
-use crate::wire::{Holds, MembersRequest, Request};
-
-/// How many members are asked whether they hold a payload.
-const MAX_ASKED: usize = 32;
-/// How many live members are told of a graceful stop.
-const FAREWELLS: usize = 8;
 
 impl<S: Store> Node<S> {
     pub(super) fn on_command(&mut self, now: Now, call: ClientCall, command: Command, out: &mut Outbox) -> Result<(), StoreFault> {
@@ -130,85 +121,6 @@ impl<S: Store> Node<S> {
         BlobId::random(self.membership.me().owner(), bytes)
     }
 
-    fn on_want(&mut self, now: Now, call: ClientCall, missing: Missing, out: &mut Outbox) -> Result<(), StoreFault> {
-        let here = self.records.holds(missing.hash)?;
-        let may_ask = !here && !self.leaving && self.membership.live_count() > 0;
-        if may_ask
-            && let Some(origin) = self.records.origin_of(&missing)?
-            && self.want_for_reader(now, call, missing, origin)
-        {
-            return Ok(());
-        }
-        out.push(Output::Reply(call, Reply::Want(if here { Ok(()) } else { Err(NoHolder) })));
-        Ok(())
-    }
-
-    /// Returns false if too many readers wait.
-    fn want_for_reader(&mut self, now: Now, call: ClientCall, missing: Missing, origin: NodeId) -> bool {
-        let Some(holders) = self.likely_holders(missing.hash, missing.size) else {
-            return self.transfers.want(missing, &[origin], Some(call), now.instant);
-        };
-        let candidates: Vec<NodeId> = holders.into_iter().chain([origin]).rev().collect();
-        self.transfers.want_as_cache(missing, &candidates, call, now.instant)
-    }
-
-    fn on_holders(&mut self, call: ClientCall, blob: BlobId, out: &mut Outbox) -> Result<(), StoreFault> {
-        // Reads the record on disk, because this node does not reveal its own writes before they are durable.
-        let record = self.records.store().record(self.records.key(blob))?.unwrap_or_default();
-        let winner = record.winner().and_then(|winner| Some((winner.id(), winner.content.payload()?.hash)));
-        let Some((version, hash)) = winner else {
-            out.push(Output::Reply(call, Reply::Holders(None)));
-            return Ok(());
-        };
-        let me = self.membership.me();
-        let holders = if self.records.holds(hash)? { vec![me.clone()] } else { vec![] };
-        let asked = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
-        let found = Holders { version, holders, asked: asked.len(), members: self.membership.met_count() + 1 };
-        if asked.is_empty() {
-            out.push(Output::Reply(call, Reply::Holders(Some(found))));
-            return Ok(());
-        }
-        self.searches.insert(call, HolderSearch { found, open: asked.len() });
-        for id in asked {
-            if let Some(target) = self.membership.target(id) {
-                self.call(target, Request::Holds(Holds { hash }), Purpose::Holds(id, call), out);
-            }
-        }
-        Ok(())
-    }
-
-    fn on_introduce(&mut self, call: ClientCall, address: String, out: &mut Outbox) {
-        let address = address.trim_end_matches('/').to_owned();
-        if !is_base_url(&address) {
-            let fault = crate::io::CallFault::Malformed("the address is not a base URL such as http://127.0.0.1:7701".into());
-            out.push(Output::Reply(call, Reply::Introduce(Err(fault))));
-            return;
-        }
-        self.introduce(address, Some(call), out);
-    }
-
-    /// Exchanges member lists with the node at that address.
-    pub(super) fn introduce(&mut self, address: String, call: Option<ClientCall>, out: &mut Outbox) {
-        // Whoever answers there may be a stranger. A closed network tells it nothing about others.
-        let members = if self.credentials.is_some() { vec![self.membership.me().clone()] } else { self.membership.list() };
-        let request = Request::Members(MembersRequest { members, full: true });
-        let target = crate::model::calls::Target::new(None, address.clone());
-        self.call(target, request, Purpose::Introduction(address, call), out);
-    }
-
-    /// The reply waits for the disk, so that the node cannot forget what it told the operator.
-    fn on_forget(&mut self, now: Now, call: ClientCall, id: NodeId, out: &mut Outbox) {
-        match self.membership.forget(id, now.instant) {
-            Err(fault) => out.push(Output::Reply(call, Reply::Forget(Err(fault)))),
-            Ok(member) => {
-                out.push(Output::Event(Event::MemberChanged(id, member.state)));
-                self.spread.tell_member(id, None);
-                let after = After { forgotten: Some((call, member.clone())), ..After::default() };
-                self.persist(Persist { members: vec![member], ..Persist::default() }, after, out);
-            }
-        }
-    }
-
     fn on_conclude(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
         self.concluding = true;
         self.expelling.iter_mut().for_each(|(.., until)| *until = now.instant);
@@ -218,19 +130,6 @@ impl<S: Store> Node<S> {
         self.conclude_sayings(out);
         self.cas.stop(out);
         self.retire(now, call, out);
-    }
-
-    fn on_leave(&mut self, call: ClientCall, out: &mut Outbox) {
-        self.leaving = true;
-        self.membership.leave();
-        for id in self.membership.pick_some(FAREWELLS, &[], &mut self.rng) {
-            let Some(target) = self.membership.target(id) else { continue };
-            let request = Request::Members(MembersRequest { members: vec![self.membership.me().clone()], full: false });
-            self.call(target, request, Purpose::Farewell, out);
-        }
-        self.join_all(out);
-        self.let_go(out);
-        out.push(Output::Reply(call, Reply::Left));
     }
 
     /// The status of this node. It can be read even after the core has ended.
@@ -250,18 +149,5 @@ impl<S: Store> Node<S> {
             history: self.history_status(now),
             misbehaviour: self.misbehaviour.clone(),
         })
-    }
-
-    /// The members that this node knows, itself first.
-    pub fn members(&self, now: Now) -> Vec<MemberView> {
-        let me = self.membership.me();
-        let member = self.expelled.map_or_else(|| me.clone(), |expulsion| me.expelled(expulsion));
-        let me = MemberView { member, is_self: true, last_heard: Some(std::time::Duration::ZERO) };
-        let others = self.membership.others().map(|(member, heard)| MemberView {
-            member: self.as_seen(member),
-            is_self: false,
-            last_heard: heard.map(|at| now.instant.since(at)),
-        });
-        std::iter::once(me).chain(others).collect()
     }
 }

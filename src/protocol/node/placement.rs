@@ -1,14 +1,32 @@
 //! Placement at a node.
 
-use crate::io::{Outbox, Output};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::io::{Event, FetchFault, Holders, Misbehaviour, NoHolder, Outbox, Output, Reply};
+use crate::model::calls::{ClientCall, TransferId};
 use crate::model::error::StoreFault;
-use crate::model::ids::{ContentHash, NodeId};
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::item::RecordKey;
 use crate::model::layout::{Contribution, NetworkSettings, NoPlace, PlacementStatus};
 use crate::model::owner::OwnerId;
+use crate::model::record::Record;
 use crate::model::time::Now;
-use crate::node::{After, Node, Purpose};
+use crate::model::version::Content;
+use crate::node::sync::Via;
+use crate::node::{After, HolderSearch, Node, Purpose, tell_no_holder};
+use crate::placement::transfer::{Choice, MAX_WANTS};
 use crate::placement::{Context, Effect, Placement};
-use crate::store::Store;
+use crate::planted::{Bug, is_planted};
+use crate::store::{Missing, Store};
+use crate::wire::{Holds, MAX_RECEIPTS, Receipt, Receipts, Request};
+
+/// How many members are asked whether they hold a payload.
+const MAX_ASKED: usize = 32;
+/// How often the store is asked for payloads that are still missing.
+const REFILL_INTERVAL: Duration = Duration::from_secs(1);
+/// How many missing payloads are taken from the store at a time.
+const REFILL_PAGE: usize = 512;
 
 impl<S: Store> Node<S> {
     /// The settings of the network, as far as this node knows.
@@ -66,5 +84,281 @@ impl<S: Store> Node<S> {
     pub(super) fn place_payloads(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
         let founded_history = self.history.founding().is_some_and(|founding| founding.founder == self.id());
         self.with_placement(now, out, |placement, cx| placement.survey(cx, founded_history).and_then(|()| placement.repair(cx)))
+    }
+
+    pub(super) fn on_receipts(&mut self, from: NodeId, receipts: Receipts, out: &mut Outbox) {
+        if self.membership.trusts(from) {
+            receipts.receipts.iter().for_each(|receipt| self.placement.on_receipt(*receipt, out));
+        }
+        let from = if is_planted(Bug::GuestCountedTwice) { from } else { self.membership.account(from) };
+        for receipt in receipts.receipts {
+            for (call, written) in self.copies.on_receipt(from, receipt) {
+                out.push(Output::Reply(call, Reply::Write(Ok(written))));
+            }
+        }
+    }
+
+    pub(super) fn on_search_answer(&mut self, call: ClientCall, holder: Option<NodeId>, out: &mut Outbox) {
+        let holder = holder.and_then(|id| self.membership.member(id));
+        let Some(search) = self.searches.get_mut(&call) else { return };
+        search.found.holders.extend(holder.cloned());
+        search.open -= 1;
+        if search.open == 0
+            && let Some(mut search) = self.searches.remove(&call)
+        {
+            search.found.holders.sort_unstable_by_key(|holder| holder.id);
+            out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
+        }
+    }
+
+    pub(super) fn on_fetched(
+        &mut self,
+        now: Now,
+        transfer: TransferId,
+        results: Vec<(ContentHash, Result<(), FetchFault>)>,
+        out: &mut Outbox,
+    ) {
+        let Some(holder) = self.transfers.holder(transfer) else { return };
+        let (mut silent, mut brought) = (false, false);
+        for (hash, result) in results {
+            match result {
+                Ok(()) => {
+                    brought = true;
+                    self.on_payload_here(hash, out);
+                    self.placement.on_fetched(now.instant, &self.records, hash);
+                }
+                Err(fault) => {
+                    self.counters.fetches_failed += 1;
+                    match fault {
+                        FetchFault::WrongBytes => {
+                            self.misbehaved(holder, Misbehaviour::WrongBytes, format!("its bytes do not match {hash}"), out)
+                        }
+                        FetchFault::ShortBody => {
+                            self.misbehaved(holder, Misbehaviour::ShortBody, format!("the bytes of {hash} ended early"), out)
+                        }
+                        FetchFault::Absent | FetchFault::Unreachable | FetchFault::Busy | FetchFault::Local => {}
+                    }
+                    silent |= fault == FetchFault::Unreachable;
+                    self.transfers.on_failed(transfer, hash, now.instant);
+                }
+            }
+        }
+        self.transfers.on_ended(transfer, now.instant);
+        // The store knows of more missing payloads than the last page held, so the next page is read at once. If this
+        // transfer brought nothing, it can wait.
+        if brought && self.refill_after.is_some() {
+            self.next_refill = now.instant;
+        }
+        if silent {
+            self.on_unreached(now, holder, out);
+        }
+    }
+
+    fn on_payload_here(&mut self, hash: ContentHash, out: &mut Outbox) {
+        // Several transfers may fetch one payload. Only the first that reports it counts; the others end with it.
+        self.counters.payloads_fetched += u64::from(self.transfers.wants(hash));
+        // Receipts may be due for the records that name it.
+        self.unsettled.extend(self.owed.awaiting(hash));
+        for call in self.transfers.drop_want(hash) {
+            out.push(Output::Reply(call, Reply::Want(Ok(()))));
+        }
+    }
+
+    pub(super) fn on_want(&mut self, now: Now, call: ClientCall, missing: Missing, out: &mut Outbox) -> Result<(), StoreFault> {
+        let here = self.records.holds(missing.hash)?;
+        let may_ask = !here && !self.leaving && self.membership.live_count() > 0;
+        if may_ask
+            && let Some(origin) = self.records.origin_of(&missing)?
+            && self.want_for_reader(now, call, missing, origin)
+        {
+            return Ok(());
+        }
+        out.push(Output::Reply(call, Reply::Want(if here { Ok(()) } else { Err(NoHolder) })));
+        Ok(())
+    }
+
+    /// Returns false if too many readers wait.
+    fn want_for_reader(&mut self, now: Now, call: ClientCall, missing: Missing, origin: NodeId) -> bool {
+        let Some(holders) = self.likely_holders(missing.hash, missing.size) else {
+            return self.transfers.want(missing, &[origin], Some(call), now.instant);
+        };
+        let candidates: Vec<NodeId> = holders.into_iter().chain([origin]).rev().collect();
+        self.transfers.want_as_cache(missing, &candidates, call, now.instant)
+    }
+
+    pub(super) fn on_holders(&mut self, call: ClientCall, blob: BlobId, out: &mut Outbox) -> Result<(), StoreFault> {
+        // Reads the record on disk, because this node does not reveal its own writes before they are durable.
+        let record = self.records.store().record(self.records.key(blob))?.unwrap_or_default();
+        let winner = record.winner().and_then(|winner| Some((winner.id(), winner.content.payload()?.hash)));
+        let Some((version, hash)) = winner else {
+            out.push(Output::Reply(call, Reply::Holders(None)));
+            return Ok(());
+        };
+        let me = self.membership.me();
+        let holders = if self.records.holds(hash)? { vec![me.clone()] } else { vec![] };
+        let asked = self.membership.pick_some(MAX_ASKED, &[], &mut self.rng);
+        let found = Holders { version, holders, asked: asked.len(), members: self.membership.met_count() + 1 };
+        if asked.is_empty() {
+            out.push(Output::Reply(call, Reply::Holders(Some(found))));
+            return Ok(());
+        }
+        self.searches.insert(call, HolderSearch { found, open: asked.len() });
+        for id in asked {
+            if let Some(target) = self.membership.target(id) {
+                self.call(target, Request::Holds(Holds { hash }), Purpose::Holds(id, call), out);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes payloads that are still missing from the store, from where the last page ended. This happens every second,
+    /// and also when a transfer has brought something while the store may name more.
+    pub(super) fn refill(&mut self, now: Now) -> Result<(), StoreFault> {
+        if now.instant < self.next_refill {
+            return Ok(());
+        }
+        self.next_refill = now.instant + REFILL_INTERVAL;
+        // If the node does not keep everything, reviews find what it lacks.
+        if self.placement.copies().is_some() || !self.transfers.is_short(now.instant) {
+            return Ok(());
+        }
+        let page = self.records.store().missing(self.refill_after, REFILL_PAGE)?;
+        self.refill_after = if page.len() < REFILL_PAGE { None } else { page.last().map(|missing| missing.hash) };
+        for missing in page {
+            // Payloads that are wanted already are skipped: a new candidate would end the pause of a want whose holders
+            // are all away.
+            if !self.transfers.wants(missing.hash)
+                && !self.placement.is_beyond_share(&self.membership, self.records.store(), missing.key, 0)
+            {
+                let origin = self.records.origin_of(&missing)?;
+                self.transfers.want(missing, origin.as_slice(), None, now.instant);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn start_transfers(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+        out.extend(self.transfers.take_hurried().into_iter().map(Output::Hurry));
+        while let Some(missing) = self.transfers.due(now.instant) {
+            let hash = missing.hash;
+            match self.transfers.choose(hash, &self.membership, &mut self.rng) {
+                Choice::AllBusy => self.transfers.block(hash),
+                // A review wants the payload again if this node still has to keep it.
+                Choice::Nobody if self.placement.copies().is_some() && !self.transfers.is_coming(hash) => {
+                    self.placement.on_no_holder(now.instant, hash);
+                    tell_no_holder(self.transfers.drop_want(hash), out);
+                }
+                Choice::Nobody => {
+                    let in_vain = !self.transfers.is_coming(hash);
+                    let waiters = self.transfers.pause(hash, now.instant);
+                    out.extend(in_vain.then_some(Output::Event(Event::NoHolder(hash))));
+                    tell_no_holder(waiters, out);
+                    if self.credentials.is_some()
+                        && !is_planted(Bug::FirstSizeKept)
+                        && let Some(named) = self.with_placement(now, out, |placement, cx| placement.as_any_owner_names(cx, hash))?
+                    {
+                        self.transfers.try_next(named);
+                    }
+                }
+                // The version was covered meanwhile, so this node does not need these bytes. Clients that wait for a
+                // transfer under way may still have them.
+                Choice::Holder(_) if self.records.origin_of(&missing)?.is_none() => {
+                    if self.transfers.is_coming(hash) {
+                        self.transfers.pause(hash, now.instant);
+                    } else {
+                        tell_no_holder(self.transfers.drop_want(hash), out);
+                    }
+                }
+                Choice::Holder(from) => match self.transfers.start(hash, from, &self.membership, now.instant) {
+                    Some(fetch) => {
+                        self.counters.fetches += 1;
+                        out.push(Output::Fetch(fetch));
+                    }
+                    None => self.transfers.block(hash),
+                },
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn settle_receipts(&mut self, out: &mut Outbox) -> Result<(), StoreFault> {
+        let mut due: BTreeMap<NodeId, Vec<Receipt>> = BTreeMap::new();
+        for key in std::mem::take(&mut self.unsettled) {
+            let owed = self.owed.take(key);
+            if owed.is_empty() {
+                continue;
+            }
+            let record = self.records.record(key)?;
+            for (receipt, to) in owed {
+                let Some(version) = record.version_or_successor(receipt.version) else { continue };
+                let hash = version.content.payload().map(|payload| payload.hash);
+                let here = hash.map_or(Ok(true), |hash| self.records.keeps(hash))?;
+                let here = here || is_planted(Bug::ReceiptWithoutPayload);
+                if here && !self.records.is_pending(key) {
+                    due.entry(to).or_default().push(receipt);
+                } else {
+                    self.owed.owe(key, receipt, to);
+                    hash.into_iter().for_each(|hash| self.owed.await_payload(key, hash));
+                }
+            }
+        }
+        for (to, receipts) in due {
+            let Some(target) = self.membership.target(to) else { continue };
+            for page in receipts.chunks(MAX_RECEIPTS) {
+                self.call(target.clone(), Request::Receipts(Receipts { receipts: page.to_vec() }), Purpose::Receipts(to), out);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn seek_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+        self.settle_copies(now.instant, out);
+        for ask in self.copies.due(now.instant) {
+            let peers = match self.placement.receivers(&self.membership, &self.records, ask.key, ask.receipt.version)? {
+                Some(keepers) => keepers.into_iter().filter(|keeper| !ask.asked.contains(keeper)).collect(),
+                None => self.membership.pick_some(ask.count, &ask.asked, &mut self.rng),
+            };
+            for peer in &peers {
+                self.spread.push(*peer, ask.key, Some(ask.receipt));
+            }
+            self.copies.on_asked(ask.call, &peers);
+        }
+        Ok(())
+    }
+
+    pub(super) fn want_payloads(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        changes: &[(RecordKey, Record, Record)],
+        via: Via,
+    ) -> Result<(), StoreFault> {
+        let mut uncounted = BTreeMap::<_, u64>::new();
+        for (key, _, record) in changes {
+            for version in record.versions() {
+                let Content::Payload(payload) = &version.content else { continue };
+                // This sum may be too large. The node looks again when the disk has counted these records.
+                let more = uncounted.entry(key.blob.owner()).or_default();
+                *more = more.saturating_add(payload.size);
+                if self.placement.is_beyond_share(&self.membership, self.records.store(), *key, *more) {
+                    continue;
+                }
+                // A newcomer takes its share by reviews, which know the holders and keep the repair rate.
+                if via == Via::Snapshot && self.placement.copies().is_some()
+                    || !self.placement.is_keeper(self.id(), payload.hash, payload.size)
+                {
+                    continue;
+                }
+                // A snapshot names more payloads than can be wanted at a time; the refill takes the others from the
+                // disk.
+                if via == Via::Snapshot && self.transfers.count() >= MAX_WANTS || self.records.holds(payload.hash)? {
+                    continue;
+                }
+                let missing = Missing { hash: payload.hash, size: payload.size, key: *key };
+                // The sender is asked first. If it does not have the bytes yet, the origin is asked next.
+                self.transfers.want(missing, &[version.origin, from], None, now.instant);
+            }
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,560 @@
+//! Membership at a node.
+
+use std::time::Duration;
+
+use crate::history::conflict::Conflict;
+use crate::io::{CallFault, Event, Input, MemberView, Outbox, Output, Persist, Reply};
+use crate::membership::health::LATE;
+use crate::membership::probing::{Due, HELPERS, PROBE_TIMEOUT};
+use crate::membership::{Doubt, Heard, Membership, Merged, allowance};
+use crate::model::calls::{ClientCall, OwnCall, PeerCall, Target};
+use crate::model::error::StoreFault;
+use crate::model::horizon::Horizon;
+use crate::model::ids::NodeId;
+use crate::model::member::{Member, MemberState, Suspicion, is_base_url};
+use crate::model::record::Record;
+use crate::model::time::{Instant, Now};
+use crate::node::trust::Informant;
+use crate::node::{After, Node, Purpose, refuse};
+use crate::store::Store;
+use crate::sync::spread::{FAN_OUT, MAX_PUSHED_ON};
+use crate::wire::{Answer, Heartbeat, Introduction, Join, MembersRequest, Probe, Probed, Request, Rumors, VERSION};
+
+/// Most probes under way on behalf of other nodes. Beyond that, this node answers at once that it does not reach the
+/// member.
+const MAX_VOUCHES: usize = 256;
+/// How many live members are told of a graceful stop.
+const FAREWELLS: usize = 8;
+
+impl<S: Store> Node<S> {
+    pub(super) fn heard(&mut self, now: Now, from: NodeId, incarnation: u64, out: &mut Outbox) {
+        self.lan.iter_mut().for_each(|lan| lan.on_sign_of_life(from));
+        self.on_heard_of_history(now);
+        self.probes.end(from);
+        match self.membership.on_heard(from, incarnation, now.instant) {
+            Heard::Usual => {}
+            Heard::Recovered(suspicion) => {
+                self.counters.suspicions_false += 1;
+                out.push(Output::Event(Event::MemberChanged(from, MemberState::Alive)));
+                if let Some(suspicion) = suspicion {
+                    self.spread.push_suspicion(from, suspicion);
+                }
+            }
+            Heard::Mistaken => self.spread.push_member(from, from),
+        }
+    }
+
+    /// A member answered at its address. From now on this node remembers it.
+    pub(super) fn meet(&mut self, now: Now, id: NodeId, out: &mut Outbox) {
+        self.uniqueness.on_met(now.instant);
+        let met = self.membership.on_met(id);
+        self.keep_members(met.into_iter().collect(), None, out);
+    }
+
+    /// Merges claims that another node sent for comparison.
+    pub(super) fn merge_members(&mut self, now: Now, from: NodeId, claims: Vec<Member>, out: &mut Outbox) {
+        let changed = self.take_members(now, Informant::Node(from), claims, out);
+        if changed.len() <= MAX_PUSHED_ON {
+            changed.into_iter().for_each(|id| self.spread.tell_member(id, Some(from)));
+        }
+    }
+
+    /// Merges claims and suspicions that another node pushed, and pushes on those that are new here.
+    pub(super) fn on_member_rumors(&mut self, now: Now, from: NodeId, members: Vec<Member>, suspicions: Vec<Suspicion>, out: &mut Outbox) {
+        for id in self.take_members(now, Informant::Node(from), members, out) {
+            self.spread.tell_member(id, Some(from));
+        }
+        // This node does not probe the suspects because of others' suspicions: if every node did, there would be a storm
+        // of probes.
+        for suspicion in suspicions {
+            // This node refutes every suspicion of its present life, because the suspecter needs that to trust it again.
+            let is_mine = (suspicion.id, suspicion.incarnation) == (self.id(), self.membership.me().incarnation);
+            if !is_mine && !self.is_witness(from, suspicion.id) {
+                continue;
+            }
+            let doubt = self.membership.doubt(suspicion, now.instant);
+            if matches!(doubt, Doubt::Mine(Some(_))) {
+                self.charge(now, from, allowance::REFUTATION);
+            }
+            self.tell_doubt(suspicion, doubt, Some(from), out);
+        }
+    }
+
+    /// Whether this node believes `witness` when it says that the member `about` answers, or does not.
+    pub(super) fn is_witness(&self, witness: NodeId, about: NodeId) -> bool {
+        self.membership.owner_of(about).is_some_and(|owner| self.membership.speaks_for(witness, owner))
+    }
+
+    /// The node at an address has answered an introduction with its members. `asked`: an operator waits for that.
+    pub(super) fn on_introduction(&mut self, now: Now, address: &str, asked: bool, sender: NodeId, members: Vec<Member>, out: &mut Outbox) {
+        if self.credentials.is_none() {
+            self.merge_members(now, sender, members, out);
+            if self.membership.member(sender).is_some_and(|member| member.address == address) {
+                self.meet(now, sender, out);
+            }
+            return self.membership.on_complete();
+        }
+        // The call expected no key, so the answer may name any sender. The other members come with the exchange that
+        // follows, which does expect one.
+        let own = members.into_iter().find(|claim| claim.id == sender).into_iter().collect();
+        let changed = self.take_members(now, if asked { Informant::Introduced } else { Informant::Unknown }, own, out);
+        if changed.contains(&sender) {
+            self.begin_exchange(now, sender, out);
+        }
+    }
+
+    /// Merges claims; returns the members whose claims changed.
+    fn take_members(&mut self, now: Now, from: Informant, claims: Vec<Member>, out: &mut Outbox) -> Vec<NodeId> {
+        let (lonely, mut merged) = (self.membership.live_count() == 0, Merged::default());
+        // One at a time, because each newcomer uses up some of its invitation.
+        for claim in claims {
+            let Some(claim) = self.credit(now, from, claim) else { continue };
+            if claim.id == self.id() && claim.is_expelled() {
+                self.on_expelled(claim, out);
+            } else if self.is_contradicted(now, std::slice::from_ref(&claim)) {
+                return vec![];
+            } else {
+                self.membership.merge_one(claim, now.instant, &mut merged);
+            }
+        }
+        self.expel_with_owners(now, &mut merged.changed, out);
+        self.counters.suspicions_false += merged.cleared as u64;
+        let changed = merged.changed.iter().map(|member| member.id).collect();
+        for member in merged.changed.iter().filter(|member| member.state.is_live()) {
+            self.transfers.on_returned(member.id, now.instant);
+        }
+        self.keep_members(merged.changed, merged.refute, out);
+        if lonely && self.membership.live_count() > 0 {
+            self.next_exchange = now.instant;
+        }
+        changed
+    }
+
+    /// Pushes news of members to a few random live peers when it is due.
+    pub(super) fn push_news(&mut self, now: Now) {
+        let Some(news) = self.spread.due_news(now.instant) else { return };
+        for peer in self.membership.pick_some(FAN_OUT, &news.except(), &mut self.rng) {
+            self.spread.push_news(peer, &news);
+        }
+    }
+
+    /// An exchange compared the fingerprints of the member lists.
+    pub(super) fn compare_members(&mut self, now: Now, target: &Target, equal: bool, out: &mut Outbox) {
+        let Some(peer) = target.id else { return };
+        if equal {
+            self.membership.on_agreed();
+            return;
+        }
+        let full = self.membership.on_differed(now.instant);
+        let members = if full { self.membership.list() } else { self.membership.recent_changes(now.instant) };
+        self.call(target.clone(), Request::Members(MembersRequest { members, full }), Purpose::Members(peer, full), out);
+    }
+
+    pub(super) fn on_introduced(
+        &mut self,
+        now: Now,
+        address: &str,
+        call: Option<ClientCall>,
+        result: Result<NodeId, CallFault>,
+        out: &mut Outbox,
+    ) {
+        let again = matches!(result, Err(CallFault::Unreachable | CallFault::Busy));
+        let mut changed = self.contacts.on_introduction_ended(address, !again, now.instant, &mut self.rng);
+        if call.is_some() && again {
+            changed |= self.contacts.introduce(address.to_owned(), now.instant, &mut self.rng);
+        }
+        if changed {
+            let contacts = Some(self.contacts.introduced());
+            self.persist(Persist { contacts, ..Persist::default() }, After::default(), out);
+        }
+        let Some(call) = call else {
+            if let Err(CallFault::Refused(why)) = result {
+                self.on_refused(address.to_owned(), why, out);
+            }
+            return;
+        };
+        let reply = result.and_then(|id| {
+            self.membership.member(id).cloned().ok_or_else(|| CallFault::Malformed("it is missing from its own list".into()))
+        });
+        out.push(Output::Reply(call, Reply::Introduce(reply)));
+    }
+
+    /// The node at that address does not exchange members with this one.
+    pub(super) fn on_refused(&mut self, address: String, why: String, out: &mut Outbox) {
+        self.refused = Some(why.clone());
+        out.push(Output::Event(Event::NotTaken(address, why)));
+    }
+
+    pub(super) fn on_joined(&mut self, now: Now, call: OwnCall, result: Result<Introduction, CallFault>, out: &mut Outbox) {
+        let Some(Purpose::Join(address)) = self.calls.remove(&call) else { return };
+        match result {
+            Ok(Introduction { members, founder }) => {
+                if founder {
+                    self.on_named(now.instant);
+                }
+                self.contacts.on_join_ended(&address, true, now.instant, &mut self.rng);
+                // These claims are not pushed on, because the bootstrap node tells other newcomers the same.
+                let valid = members.into_iter().filter(|member| member.validate(Horizon::at(now.wall)).is_ok());
+                self.take_members(now, Informant::Unknown, valid.collect(), out);
+            }
+            Err(fault) => self.on_no_answer(now, Purpose::Join(address), fault, out),
+        }
+    }
+
+    /// An exchange with that member begins. It is a probe too, unless this node already knows that the member does not
+    /// answer.
+    pub(super) fn on_probe_begun(&mut self, now: Now, peer: NodeId) {
+        if self.membership.is_probed(peer) && self.probes.begin(peer, self.membership.patience(), now.instant) {
+            self.counters.probes += 1;
+        }
+        // A node that calls a suspect tells it of the suspicion, so that it can refute it sooner (Lifeguard's buddy
+        // system, section IV-C).
+        if let Some(suspicion) = self.membership.suspicion(peer) {
+            self.spread.push_suspicion(peer, suspicion);
+        }
+    }
+
+    /// A call to that member failed.
+    pub(super) fn on_unreached(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
+        if self.membership.is_probed(peer) && self.probes.on_failed(peer, now.instant) {
+            self.ask_others(now, peer, out);
+        }
+    }
+
+    /// Handles the probes whose time is up: asks others, or suspects the member.
+    pub(super) fn probe(&mut self, now: Now, out: &mut Outbox) {
+        while let Some(due) = self.probes.due(now.instant) {
+            match due {
+                Due::Ask(id) => self.ask_others(now, id, out),
+                Due::Missed { id, alone } => self.on_missed(now, id, alone, out),
+            }
+        }
+    }
+
+    fn ask_others(&mut self, now: Now, about: NodeId, out: &mut Outbox) {
+        let Some(target) = self.membership.target(about).filter(|_| self.membership.is_probed(about) && !self.leaving) else {
+            self.probes.end(about);
+            return;
+        };
+        let helpers = self.membership.pick_some(HELPERS, &[about], &mut self.rng);
+        self.probes.on_asked(about, helpers.len(), self.membership.patience(), now.instant);
+        self.counters.probes_indirect += helpers.len() as u64;
+        let probe = Probe { id: about, address: target.address.clone() };
+        for id in helpers {
+            let Some(helper) = self.membership.target(id) else { continue };
+            self.call(helper, Request::Probe(probe.clone()), Purpose::Ask(id, about), out);
+        }
+        self.call(target, Request::Probe(probe), Purpose::Probe(about), out);
+    }
+
+    /// A helper answered whether it reaches that member. `alive` is `None` if the helper gave no answer, or if the
+    /// second direct call failed.
+    pub(super) fn on_probed(&mut self, now: Now, about: NodeId, alive: Option<bool>, out: &mut Outbox) {
+        if alive == Some(true) {
+            self.probes.end(about);
+        } else if let Some(Due::Missed { id, alone }) = self.probes.on_unreached(about, alive.is_some()) {
+            self.on_missed(now, id, alone, out);
+        }
+    }
+
+    fn on_missed(&mut self, now: Now, id: NodeId, alone: bool, out: &mut Outbox) {
+        if alone {
+            self.membership.health.on_strain();
+        }
+        let Some((suspicion, doubt)) = self.membership.suspect(id, now.instant) else { return };
+        if doubt == Doubt::Raised {
+            self.counters.suspicions += 1;
+        }
+        self.tell_doubt(suspicion, doubt, None, out);
+    }
+
+    /// Passes on what a suspicion changed. `from` is the other node that has it.
+    fn tell_doubt(&mut self, suspicion: Suspicion, doubt: Doubt, from: Option<NodeId>, out: &mut Outbox) {
+        match doubt {
+            Doubt::Known => return,
+            Doubt::Mine(incarnation) => {
+                self.keep_members(vec![], incarnation, out);
+                return;
+            }
+            Doubt::Raised => out.push(Output::Event(Event::MemberChanged(suspicion.id, MemberState::Suspect))),
+            Doubt::Confirmed => self.counters.confirmations += 1,
+        }
+        self.spread.tell_suspicion(suspicion, from);
+    }
+
+    /// Calls the members that this node itself suspects, and tells them of the suspicion.
+    fn warn_suspects(&mut self, now: Now, out: &mut Outbox) {
+        for (target, suspicion) in self.membership.due_suspects(now.instant) {
+            let rumors = Rumors { suspicions: vec![suspicion], ..Rumors::default() };
+            self.call(target, Request::Rumors(rumors), Purpose::Warning(suspicion.id), out);
+        }
+    }
+
+    /// Declares those suspects dead whose time to refute is over.
+    pub(super) fn bury(&mut self, now: Now, out: &mut Outbox) {
+        let dead = self.membership.on_deadline(now.instant);
+        self.counters.deaths += dead.len() as u64;
+        let ids: Vec<NodeId> = dead.iter().map(|member| member.id).collect();
+        self.keep_members(dead, None, out);
+        ids.into_iter().for_each(|id| self.spread.tell_member(id, None));
+    }
+
+    /// A peer asks whether this node reaches another one. Returns the answer, or `None` if it has to wait for that
+    /// node's.
+    pub(super) fn on_probe(&mut self, now: Now, call: PeerCall, probe: Probe, out: &mut Outbox) -> Option<bool> {
+        if probe.id == self.id() {
+            return Some(true);
+        }
+        // In a closed network a node calls only addresses that members have signed.
+        let named = || Some(Target::new(Some(probe.id), probe.address.clone()));
+        let target = if self.credentials.is_some() { self.membership.target(probe.id) } else { named() };
+        let Some(target) = target.filter(|_| self.vouches.len() < MAX_VOUCHES && !self.leaving) else { return Some(false) };
+        // The peer must learn in time that the probe failed.
+        self.vouches.set(call, now.instant + PROBE_TIMEOUT);
+        let id = probe.id;
+        self.call(target, Request::Probe(probe), Purpose::Vouch(id, call), out);
+        None
+    }
+
+    /// Answers the peer that asked for a probe, if it still waits.
+    pub(super) fn vouch(&mut self, call: PeerCall, alive: bool, out: &mut Outbox) {
+        if self.vouches.remove(call).is_some() {
+            out.push(Output::Answer(call, Ok(self.envelope(Answer::Probe(Probed { alive })))));
+        }
+    }
+
+    /// Tells the peers whose time is up that the probe failed.
+    pub(super) fn end_vouches(&mut self, now: Instant, out: &mut Outbox) {
+        while let Some(call) = self.vouches.pop_due(now) {
+            out.push(Output::Answer(call, Ok(self.envelope(Answer::Probe(Probed { alive: false })))));
+        }
+    }
+
+    /// Notices when this node is late. An exchange is due each second, so its delay shows how late the node is with
+    /// everything.
+    pub(super) fn notice_lateness(&mut self, now: Now) {
+        if now.instant.since(self.next_exchange) > LATE {
+            self.membership.on_late(now.instant);
+        }
+    }
+
+    /// Handles a datagram. If it is no heartbeat of this cluster, it changes nothing.
+    pub(super) fn on_datagram(&mut self, now: Now, datagram: &[u8], out: &mut Outbox) {
+        let Some(lan) = self.lan.as_ref().filter(|_| !self.leaving) else { return };
+        let Ok(heartbeat) = Heartbeat::read(datagram, &self.cluster, Horizon::at(now.wall)) else {
+            self.counters.heartbeats_ignored += 1;
+            return;
+        };
+        let claim = heartbeat.claim();
+        let id = claim.id;
+        // A heartbeat is not signed. In a closed network it shows where to look for a member, and changes no claim.
+        if self.credentials.is_some() {
+            let held = self.membership.member(id).filter(|held| !held.is_expelled() && id != self.id());
+            if held.is_none_or(|held| (held.incarnation, &held.address) != (claim.incarnation, &claim.address)) {
+                self.counters.heartbeats_ignored += u64::from(id != self.id());
+                if held.is_some_and(|held| held.state != MemberState::Alive) {
+                    self.introduce(claim.address, None, out);
+                }
+                return;
+            }
+        } else if id == self.id() {
+            // Either this is the node's own heartbeat, or another node has the same key.
+            self.is_contradicted(now, &[claim]);
+            return;
+        }
+        if self.membership.member(id).is_none() && !lan.has_room() {
+            self.counters.heartbeats_ignored += 1;
+            return;
+        }
+        self.counters.heartbeats_heard += 1;
+        self.merge_members(now, id, vec![claim], out);
+        self.heard(now, id, heartbeat.incarnation, out);
+        // The node does not watch for more heartbeats of an earlier life, or of a member that has left or must first
+        // refute its death.
+        let is_current = |member: &Member| member.incarnation == heartbeat.incarnation && member.state == MemberState::Alive;
+        if self.membership.member(id).is_some_and(is_current)
+            && let Some(lan) = &mut self.lan
+        {
+            lan.on_heartbeat(id, now.instant);
+        }
+    }
+
+    /// Sends this node's heartbeat when it is due, and calls the members whose heartbeats have just stopped.
+    pub(super) fn beat(&mut self, now: Now, out: &mut Outbox) {
+        let Some(lan) = &mut self.lan else { return };
+        let membership: &Membership = &self.membership;
+        let is_alive = |id| membership.member(id).is_some_and(|member| member.state == MemberState::Alive);
+        let due = lan.on_deadline(now.instant, is_alive);
+        if due.beat {
+            let Member { id, address, incarnation, key, .. } = self.membership.me().clone();
+            self.counters.heartbeats_sent += 1;
+            out.push(Output::Heartbeat(Heartbeat { version: VERSION, cluster: self.cluster.clone(), id, incarnation, address, key }));
+        }
+        for id in due.silent {
+            out.push(Output::Event(Event::Silent(id)));
+            self.begin_exchange(now, id, out);
+        }
+    }
+
+    /// A member as users see it: if its heartbeats have stopped, it is suspect here, whatever others hear of it.
+    fn as_seen(&self, member: &Member) -> Member {
+        let doubted = member.state == MemberState::Alive && self.lan.as_ref().is_some_and(|lan| lan.is_doubted(member.id));
+        Member { state: if doubted { MemberState::Suspect } else { member.state }, ..member.clone() }
+    }
+
+    /// Whether claims of others end this identity.
+    fn is_contradicted(&mut self, now: Now, claims: &[Member]) -> bool {
+        let conflict = self.uniqueness.of_claims(self.membership.me(), claims, now.instant);
+        self.renounce(conflict)
+    }
+
+    /// Whether a record of others ends this identity.
+    pub(super) fn is_outwritten(&mut self, now: Now, ours: &Record, theirs: &Record) -> bool {
+        let conflict = self.uniqueness.of_record(self.id(), ours, theirs, now.instant);
+        self.renounce(conflict)
+    }
+
+    /// Whether a conflict that the history shows ends this identity.
+    pub(super) fn is_contradicted_by_history(&mut self, now: Now, conflict: Option<Conflict>) -> bool {
+        let believed = conflict.filter(|_| self.uniqueness.doubts(now.instant));
+        self.renounce(believed)
+    }
+
+    /// Handles a message with this node's own id. If an address leads to this node itself, its own messages come back
+    /// to it. If another node has the same key, the member list in its message says where that node is.
+    pub(super) fn on_request_from_self(&mut self, now: Now, request: &Request) {
+        let Request::Members(list) = request else { return };
+        let valid: Vec<Member> = list.members.iter().filter(|claim| claim.validate(Horizon::at(now.wall)).is_ok()).cloned().collect();
+        self.is_contradicted(now, &valid);
+    }
+
+    /// Gives up the identity: from now on nothing leaves under it. The core still waits for earlier writes, so that
+    /// their clients learn that they are durable. Other nodes hear of those writes under the next identity.
+    fn renounce(&mut self, conflict: Option<Conflict>) -> bool {
+        // A node that is about to stop finds the conflict in its next life.
+        if !self.leaving && self.renounced.is_none() {
+            self.renounced = conflict;
+        }
+        self.renounced.is_some()
+    }
+
+    /// Handles an input after the identity was given up. Only reports of the disk still count; everything else is
+    /// refused.
+    pub(super) fn wind_up(&mut self, now: Now, input: Input, fault: &StoreFault, out: &mut Outbox) -> Result<(), StoreFault> {
+        if let Input::Persisted(token, result) = input {
+            return self.on_persisted(now, token, result, out);
+        }
+        refuse(fault, true, input, &self.cluster, out);
+        Ok(())
+    }
+
+    /// Ends an identity that was given up, once the disk has everything.
+    pub(super) fn end_identity(&mut self, out: &mut Outbox) {
+        if self.stopped.is_none()
+            && self.after.is_empty()
+            && let Some(conflict) = &self.renounced
+        {
+            self.counters.keys_taken += 1;
+            self.end(ending(conflict), Output::IdentityTaken(conflict.clone()), out);
+        }
+    }
+
+    pub(super) fn make_contacts(&mut self, now: Now, out: &mut Outbox) {
+        for address in self.contacts.due_bootstraps(now.instant) {
+            self.join(address, out);
+        }
+        for address in self.contacts.due_introduced(now.instant) {
+            self.introduce(address, None, out);
+        }
+        self.warn_suspects(now, out);
+        if let Some(peer) = self.membership.due_dead(now.instant, &mut self.rng) {
+            self.begin_exchange(now, peer, out);
+        }
+    }
+
+    fn join(&mut self, address: String, out: &mut Outbox) {
+        let root = self.records.summary().root();
+        let member = self.membership.me().clone();
+        let payload_bytes = self.records.store().payload_bytes().unwrap_or_default();
+        let exchanged = std::mem::take(&mut self.exchanged);
+        let history = self.history.founding().map(|founding| founding.id);
+        let may_found = history.is_none() && member.may_vote() && self.contacts.bootstraps().first() == Some(&address);
+        let (wanted, messages) = (self.transfers.count() as u64, self.history.delivered());
+        let (records, program) = (root.count, None);
+        let join = Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, history, may_found };
+        let join = self.envelope(join);
+        let call = OwnCall(self.ids.next());
+        self.calls.insert(call, Purpose::Join(address.clone()));
+        out.push(Output::Join(call, address, join));
+    }
+
+    /// Sends this node's state to every bootstrap node at once.
+    fn join_all(&mut self, out: &mut Outbox) {
+        for address in self.contacts.bootstraps() {
+            self.join(address, out);
+        }
+    }
+
+    pub(super) fn on_introduce(&mut self, call: ClientCall, address: String, out: &mut Outbox) {
+        let address = address.trim_end_matches('/').to_owned();
+        if !is_base_url(&address) {
+            let fault = CallFault::Malformed("the address is not a base URL such as http://127.0.0.1:7701".into());
+            out.push(Output::Reply(call, Reply::Introduce(Err(fault))));
+            return;
+        }
+        self.introduce(address, Some(call), out);
+    }
+
+    /// Exchanges member lists with the node at that address.
+    pub(super) fn introduce(&mut self, address: String, call: Option<ClientCall>, out: &mut Outbox) {
+        // Whoever answers there may be a stranger. A closed network tells it nothing about others.
+        let members = if self.credentials.is_some() { vec![self.membership.me().clone()] } else { self.membership.list() };
+        let request = Request::Members(MembersRequest { members, full: true });
+        let target = Target::new(None, address.clone());
+        self.call(target, request, Purpose::Introduction(address, call), out);
+    }
+
+    /// The reply waits for the disk, so that the node cannot forget what it told the operator.
+    pub(super) fn on_forget(&mut self, now: Now, call: ClientCall, id: NodeId, out: &mut Outbox) {
+        match self.membership.forget(id, now.instant) {
+            Err(fault) => out.push(Output::Reply(call, Reply::Forget(Err(fault)))),
+            Ok(member) => {
+                out.push(Output::Event(Event::MemberChanged(id, member.state)));
+                self.spread.tell_member(id, None);
+                let after = After { forgotten: Some((call, member.clone())), ..After::default() };
+                self.persist(Persist { members: vec![member], ..Persist::default() }, after, out);
+            }
+        }
+    }
+
+    pub(super) fn on_leave(&mut self, call: ClientCall, out: &mut Outbox) {
+        self.leaving = true;
+        self.membership.leave();
+        for id in self.membership.pick_some(FAREWELLS, &[], &mut self.rng) {
+            let Some(target) = self.membership.target(id) else { continue };
+            let request = Request::Members(MembersRequest { members: vec![self.membership.me().clone()], full: false });
+            self.call(target, request, Purpose::Farewell, out);
+        }
+        self.join_all(out);
+        self.let_go(out);
+        out.push(Output::Reply(call, Reply::Left));
+    }
+
+    /// The members that this node knows, itself first.
+    pub fn members(&self, now: Now) -> Vec<MemberView> {
+        let me = self.membership.me();
+        let member = self.expelled.map_or_else(|| me.clone(), |expulsion| me.expelled(expulsion));
+        let me = MemberView { member, is_self: true, last_heard: Some(Duration::ZERO) };
+        let others = self.membership.others().map(|(member, heard)| MemberView {
+            member: self.as_seen(member),
+            is_self: false,
+            last_heard: heard.map(|at| now.instant.since(at)),
+        });
+        std::iter::once(me).chain(others).collect()
+    }
+}
+
+/// The error for requests that come after the identity was given up.
+pub(super) fn ending(conflict: &Conflict) -> StoreFault {
+    StoreFault(format!("this node takes a new key: {conflict}"))
+}

@@ -1,0 +1,4 @@
+//! Tests of a whole node.
+
+mod duplicates;
+mod heartbeats;

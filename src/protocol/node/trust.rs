@@ -1,0 +1,394 @@
+//! Trust at a node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::io::{Event, ForgetFault, Misbehaviour, Outbox, Output, Persist, Reply};
+use crate::membership::allowance;
+use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, NotAdmitted, Scope};
+use crate::model::calls::{ClientCall, Target};
+use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerEntry};
+use crate::model::grant::{Grant, Invalid};
+use crate::model::horizon::{Horizon, MODEST};
+use crate::model::ids::{BlobId, NodeId, PublicKey};
+use crate::model::member::{Member, MemberState};
+use crate::model::owner::OwnerId;
+use crate::model::record::Record;
+use crate::model::time::Now;
+use crate::model::version::Version;
+use crate::node::{After, Node, Purpose};
+use crate::planted::{Bug, is_planted};
+use crate::store::Store;
+use crate::wire::{Answer, Envelope, Grants, MembersRequest, Request};
+
+/// How long a member that is to be expelled may take to give up its vote. With few nodes this takes some seconds.
+const VACATING: Duration = Duration::from_secs(10);
+/// How often nodes that were expelled and still call are sent the proof of it.
+const PROOF_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Where claims come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Informant {
+    /// A node that has shown its key.
+    Node(NodeId),
+    /// An address to which an operator has just introduced this node.
+    Introduced,
+    /// A bootstrap node, or any other address.
+    Unknown,
+}
+
+impl<S: Store> Node<S> {
+    /// The key of the network, if it is closed.
+    pub fn network(&self) -> Option<PublicKey> {
+        self.credentials.as_ref().map(|credentials| credentials.papers.network)
+    }
+
+    /// The member that has this key now. A key is named by the id made from it.
+    pub fn member_with(&self, key: NodeId) -> Result<NodeId, NotAdmitted> {
+        match self.membership.caller(key) {
+            _ if self.credentials.is_none() => Ok(key),
+            None => Err(NotAdmitted::Uninvited),
+            Some(member) if member.is_expelled() => Err(NotAdmitted::Expelled),
+            Some(member) if member.key_id() != key => Err(NotAdmitted::OldKey),
+            Some(member) => Ok(member.id),
+        }
+    }
+
+    /// Whether the node with that key is a member.
+    pub fn admits(&self, key: NodeId) -> bool {
+        self.member_with(key).is_ok()
+    }
+
+    /// The id of a request's sender, if this node listens to it: to every member, and to a newcomer or a new key that
+    /// shows its claim in an exchange of members.
+    pub(super) fn hears(&self, now: Now, request: &Envelope<Request>) -> Result<NodeId, NotAdmitted> {
+        // Others may not know it yet.
+        if self.expelled.is_some() {
+            return Err(NotAdmitted::Outside);
+        }
+        let known = self.member_with(request.sender);
+        // A newcomer sends its own claim alone. So a stranger costs the check of one claim.
+        let (Err(NotAdmitted::Uninvited), Request::Members(MembersRequest { members, .. })) = (known, &request.body) else { return known };
+        let [own] = &members[..] else { return known };
+        if own.key_id() != request.sender || own.incarnation > MODEST || !self.is_proven(own) {
+            return known;
+        }
+        match self.membership.member(own.id) {
+            held if own.is_expelled() || held.is_some_and(Member::is_expelled) => Err(NotAdmitted::Expelled),
+            Some(_) => Ok(own.id),
+            None => self.lets_in(now, Informant::Unknown, own).map(|()| own.id),
+        }
+    }
+
+    /// Whether an answer may come from this network: it names a member as its sender, or has a valid claim of its sender.
+    pub(super) fn is_from_inside(&self, answer: &Envelope<Answer>) -> bool {
+        match (self.membership.member(answer.sender), &answer.body) {
+            _ if self.credentials.is_none() => true,
+            (Some(member), _) => !member.is_expelled(),
+            (None, Answer::Members(list)) => {
+                list.members.iter().find(|claim| claim.id == answer.sender).is_some_and(|own| self.is_proven(own))
+            }
+            (None, _) => false,
+        }
+    }
+
+    /// Shows this node's admission to a member of the closed network, and takes its list of members.
+    pub(super) fn show_admission(&mut self, target: Target, member: NodeId, out: &mut Outbox) {
+        let request = Request::Members(MembersRequest { members: vec![self.membership.me().clone()], full: true });
+        self.call(target, request, Purpose::Admission(member), out);
+    }
+
+    /// What this node believes of a claim; `None` if nothing, or nothing new.
+    pub(super) fn credit(&mut self, now: Now, from: Informant, mut claim: Member) -> Option<Member> {
+        if self.credentials.is_none() {
+            return claim.proof.is_none().then_some(claim);
+        }
+        let is_mine = claim.id == self.id();
+        if !is_mine {
+            claim.state = self.believed_state(from, &claim);
+        }
+        let held = self.membership.member(claim.id);
+        // A claim about this node may show a twin, even if it is older than this node's own.
+        let is_news = held.is_none_or(|held| if is_mine { claim != *held } else { claim.overrides(held) });
+        let is_welcome = held.is_some() || self.lets_in(now, from, &claim).is_ok();
+        if !is_news || !is_welcome || claim.incarnation > MODEST {
+            return None;
+        }
+        if let Informant::Node(from) = from {
+            if self.debt(now, from) >= allowance::REFUSED {
+                return None;
+            }
+            let accuses = is_mine && claim.incarnation == self.membership.me().incarnation && self.membership.denies(&claim);
+            self.charge(now, from, if accuses { allowance::REFUTATION } else { allowance::CLAIM });
+        }
+        (self.is_proven(&claim) || is_planted(Bug::ClaimUnchecked)).then_some(claim)
+    }
+
+    /// The state in a claim is not signed. If the informant's word does not count, this node finds out for itself.
+    fn believed_state(&self, from: Informant, claim: &Member) -> MemberState {
+        let is_dead_here = |held: &Member| held.state == MemberState::Dead && held.incarnation == claim.incarnation;
+        let has_left = claim.state == MemberState::Left && self.membership.member(claim.id).is_some_and(is_dead_here);
+        if claim.is_expelled() {
+            MemberState::Forgotten
+        } else if self.vouches_for(from, claim) || has_left || is_planted(Bug::SlanderBelieved) {
+            claim.state
+        } else {
+            MemberState::Alive
+        }
+    }
+
+    fn vouches_for(&self, from: Informant, claim: &Member) -> bool {
+        matches!(from, Informant::Node(from) if self.membership.speaks_for(from, claim.owner()))
+    }
+
+    fn is_entrance(&self, node: NodeId) -> bool {
+        self.credentials.iter().flat_map(|credentials| &credentials.papers.entrances).any(|entrance| entrance.is(node))
+    }
+
+    fn is_proven(&self, claim: &Member) -> bool {
+        self.network().is_some_and(|network| claim.is_proven(network, self.membership.member(claim.id)))
+    }
+
+    /// Whether a node that is no member yet may become one now, if the signatures of its claim hold.
+    fn lets_in(&self, now: Now, from: Informant, claim: &Member) -> Result<(), NotAdmitted> {
+        let proof = claim.proof.as_ref().ok_or(NotAdmitted::Uninvited)?;
+        let is_lost =
+            || !self.membership.others().any(|(member, _)| self.membership.trusts(member.id) && self.membership.has_met(member.id));
+        let is_believed = match from {
+            // An owner that has lost all its nodes learns of them from the guest through which it enters.
+            Informant::Node(from) => self.membership.trusts(from) || self.is_entrance(from) && is_lost(),
+            Informant::Introduced => true,
+            Informant::Unknown => false,
+        };
+        if is_believed || self.is_entrance(claim.id) {
+            return Ok(());
+        }
+        let known = self.membership.proofs_of(claim.owner());
+        if claim.charter().is_some() && known.len() >= MAX_NODES_OF_GUEST {
+            Err(NotAdmitted::TooMany)
+        } else if proof.expelled() == Some(Scope::Owner) || self.vouches_for(from, claim) {
+            Ok(())
+        } else {
+            proof.admission.joins(now.wall, &known)
+        }
+    }
+
+    /// Whether clients may write that blob here. The founder's nodes may also clear away what an expelled guest left.
+    pub(super) fn may_write(&self, blob: BlobId) -> bool {
+        let mine = self.membership.me().owner();
+        let is_orphaned = |owner| self.membership.nodes_of(owner).all(Member::is_expelled);
+        self.credentials.is_none() || blob.owner().is_none_or(|owner| owner == mine || mine == OwnerId::FOUNDER && is_orphaned(owner))
+    }
+
+    /// Those of a peer's versions of a blob that count, if they would change `ours`.
+    pub(super) fn genuine(&mut self, now: Now, from: NodeId, blob: BlobId, ours: &Record, theirs: Record, out: &mut Outbox) -> Record {
+        let Some(network) = self.network().filter(|_| !self.membership.trusts(from)) else { return theirs };
+        let mut genuine = Record::default();
+        let is_new = |version: &&Version| !ours.covers(version) && Horizon::at(now.wall).reaches_easily(version.stamp);
+        for version in theirs.versions().iter().filter(is_new) {
+            // News of the origin may be on its way. A later exchange brings the version again. A history is no
+            // member: this node takes its versions from the messages, which it can check.
+            let Some(origin) = self.membership.member(version.origin) else { continue };
+            if self.debt(now, from) >= allowance::REFUSED {
+                break;
+            }
+            let may =
+                blob.owner().is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&origin.owner())) || is_planted(Bug::OwnerUnchecked);
+            let price = origin.keys().map(|_| allowance::SIGNATURE).sum();
+            if !may {
+                self.misbehaved(from, Misbehaviour::Malformed, format!("it sends a version of {blob} that another owner wrote"), out);
+            } else if origin.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked) {
+                genuine.insert(version.clone());
+            }
+            self.charge(now, from, price);
+        }
+        genuine
+    }
+
+    /// Whether the record of a blob can show that another node has this one's key. Other owners can write any stamp of
+    /// this node into the clocks of their own blobs and of common ones.
+    pub(super) fn is_evidence(&self, blob: BlobId) -> bool {
+        self.credentials.is_none() || blob.owner() == Some(self.membership.me().owner())
+    }
+
+    /// Adds to the debt of a node's owner, unless the node is trusted.
+    pub(super) fn charge(&mut self, now: Now, node: NodeId, price: Duration) {
+        if let Some(guest) = self.membership.owner_of(node).filter(|_| !self.membership.trusts(node)) {
+            self.allowances.charge(guest, price, now.instant);
+        }
+    }
+
+    /// The debt of a node's owner: see [`allowance`].
+    pub(super) fn debt(&self, now: Now, node: NodeId) -> Duration {
+        self.membership.owner_of(node).map_or(Duration::ZERO, |owner| self.allowances.debt(owner, now.instant))
+    }
+
+    /// Expels a member, or all nodes of its owner. Those that vote on messages have a moment to give up their votes:
+    /// of two voters, the other one could decide nothing alone afterwards.
+    pub(super) fn on_expel(&mut self, now: Now, call: ClientCall, id: NodeId, expulsion: Expulsion, out: &mut Outbox) {
+        let fault = match self.membership.member(id) {
+            None => ForgetFault::Unknown,
+            Some(_) if id == self.id() => ForgetFault::Myself,
+            Some(held) if self.network().is_some_and(|network| expulsion.holds(network, held)) => {
+                self.expelling.push((call, held.expelled(expulsion), now.instant + VACATING));
+                return self.end_expelling(now, out);
+            }
+            Some(_) => ForgetFault::OtherOwner,
+        };
+        out.push(Output::Reply(call, Reply::Forget(Err(fault))));
+    }
+
+    /// Expels the members that have given up their votes, or whose time for that is over.
+    pub(super) fn end_expelling(&mut self, now: Now, out: &mut Outbox) {
+        self.membership.vacating.clear();
+        for (call, member, until) in std::mem::take(&mut self.expelling) {
+            let is_meant = |id: NodeId| match member.expulsion() {
+                Some(Expulsion { scope: Scope::Owner, .. }) => self.membership.owner_of(id) == Some(member.owner()),
+                _ => id == member.id,
+            };
+            let voters = self.history.epoch().voters.iter().copied();
+            let voting: Vec<NodeId> = voters.filter(|id| is_meant(*id) && self.membership.is_live(*id)).collect();
+            if voting.is_empty() || now.instant >= until {
+                self.expel(now, call, member, out);
+            } else {
+                self.membership.vacating.extend(voting);
+                self.expelling.push((call, member, until));
+            }
+        }
+    }
+
+    /// The reply waits for the disk, as when a member is forgotten.
+    fn expel(&mut self, now: Now, call: ClientCall, member: Member, out: &mut Outbox) {
+        let mut members = self.membership.merge(vec![member.clone()], now.instant).changed;
+        self.expel_with_owners(now, &mut members, out);
+        for member in &members {
+            out.push(Output::Event(Event::MemberChanged(member.id, member.state)));
+            self.spread.tell_member(member.id, None);
+        }
+        self.persist(Persist { members, ..Persist::default() }, After { forgotten: Some((call, member)), ..After::default() }, out);
+    }
+
+    /// If a changed member belongs to a guest that is expelled, so are all nodes of that guest. Adds them to `changed`.
+    pub(super) fn expel_with_owners(&mut self, now: Now, changed: &mut Vec<Member>, out: &mut Outbox) {
+        let guests: BTreeSet<_> = changed.iter().filter_map(Member::charter).map(|charter| charter.guest.id).collect();
+        for guest in guests {
+            let nodes = || self.membership.nodes_of(guest);
+            let Some(expulsion) = nodes().filter_map(Member::expulsion).find(|expulsion| expulsion.scope == Scope::Owner) else { continue };
+            let (own, others): (Vec<_>, _) = nodes().map(|member| member.expelled(expulsion)).partition(|member| member.id == self.id());
+            changed.extend(self.membership.merge(others, now.instant).changed);
+            own.into_iter().for_each(|own| self.on_expelled(own, out));
+        }
+    }
+
+    /// This node itself is expelled, as that claim shows.
+    pub(super) fn on_expelled(&mut self, own: Member, out: &mut Outbox) {
+        if std::mem::replace(&mut self.expelled, own.expulsion()).is_none() {
+            out.push(Output::Event(Event::Expelled));
+            self.persist(Persist { members: vec![own], ..Persist::default() }, After::default(), out);
+        }
+    }
+
+    /// Sends the expelled node with that key the proof of it, now and then, so that it stops calling.
+    pub(super) fn tell_expelled(&mut self, now: Now, key: NodeId) {
+        if let Some(member) = self.membership.caller(key).filter(|_| now.instant >= self.next_proof) {
+            self.next_proof = now.instant + PROOF_INTERVAL;
+            self.spread.push_member(member.id, member.id);
+        }
+    }
+
+    /// The grants that this node knows.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// The keys with which a node may have signed tokens and links that hold here, the present one last.
+    pub fn issuer_keys(&self, issuer: NodeId) -> Result<Vec<PublicKey>, Invalid> {
+        match self.membership.member(issuer) {
+            Some(member) if self.is_own(issuer) => Ok(member.keys().collect()),
+            Some(member) if member.is_expelled() => Err(Invalid::IssuerExpelled),
+            Some(_) | None => Err(Invalid::Foreign),
+        }
+    }
+
+    /// The keys that may have signed the token of a grant. A replaced key counts only for grants in the ledger, where an
+    /// administrator sees them and can revoke them.
+    pub fn token_keys(&self, grant: &Grant) -> Result<Vec<PublicKey>, Invalid> {
+        let mut keys = self.issuer_keys(grant.issuer)?;
+        let is_listed = self.ledger.entry(grant.id).is_some_and(|entry| entry.grant == *grant);
+        Ok(if is_listed { keys } else { Vec::from_iter(keys.pop()) })
+    }
+
+    /// Checks that a grant holds now. The caller checks the client's signature or secret.
+    pub fn check_grant(&self, grant: &Grant, now: Now) -> Result<(), Invalid> {
+        self.issuer_keys(grant.issuer)?;
+        self.ledger.check(grant, now.wall)?;
+        let pair = self.ledger.entry(grant.id).and_then(|entry| entry.pair.as_ref());
+        if pair.is_some_and(|pair| pair.expulsions < self.expulsions()) { Err(Invalid::Exposed) } else { Ok(()) }
+    }
+
+    /// How many nodes of this node's owner were expelled.
+    pub fn expulsions(&self) -> usize {
+        self.membership.nodes_of(self.membership.me().owner()).filter(|member| member.is_expelled()).count()
+    }
+
+    /// Whether a node belongs to this node's owner, and was not expelled. An open network has no owners.
+    fn is_own(&self, node: NodeId) -> bool {
+        self.credentials.is_some() && self.membership.is_own(node)
+    }
+
+    /// A client changes the ledger.
+    pub(super) fn on_ledger_change(&mut self, now: Now, call: ClientCall, change: LedgerChange, out: &mut Outbox) {
+        let is_charge = matches!(change, LedgerChange::Charge(..));
+        if let Err(fault) = self.ledger.apply(change, self.id(), now.wall) {
+            return out.push(Output::Reply(call, Reply::Ledger(Err(fault))));
+        }
+        let persist = Persist { ledger: Some(self.ledger.entries()), may_wait: is_charge, ..Persist::default() };
+        if is_charge {
+            // The client's write follows this persist, so the count is durable when the write is.
+            self.persist(persist, After::default(), out);
+            return out.push(Output::Reply(call, Reply::Ledger(Ok(()))));
+        }
+        self.persist(persist, After { granted: Some(call), ..After::default() }, out);
+        let live: Vec<_> = self.membership.others().filter(|(member, _)| member.state.is_live()).map(|(member, _)| member.id).collect();
+        live.into_iter().for_each(|peer| self.send_ledger(peer, out));
+    }
+
+    /// The fingerprint of the ledger, if the peer may know it.
+    pub(super) fn ledger_fingerprint(&self, peer: NodeId) -> Option<u64> {
+        self.is_own(peer).then(|| self.ledger.fingerprint())?
+    }
+
+    /// Sends the ledger to a peer, if the peer may know it.
+    pub(super) fn send_ledger(&mut self, peer: NodeId, out: &mut Outbox) {
+        if let Some(target) = self.membership.target(peer).filter(|_| self.is_own(peer)) {
+            self.call(target, Request::Grants(Grants { entries: self.ledger.entries() }), Purpose::Grants(peer), out);
+        }
+    }
+
+    /// A peer sends its ledger, and gets what it lacks.
+    pub(super) fn on_grants(&mut self, peer: NodeId, theirs: Grants, out: &mut Outbox) -> Grants {
+        if !self.is_own(peer) {
+            return Grants::default();
+        }
+        self.merge_ledger(peer, theirs.entries.clone(), out);
+        let (theirs, mut entries) = (Ledger::new(theirs.entries), self.ledger.entries());
+        entries.retain(|entry| theirs.entry(entry.grant.id) != Some(entry));
+        Grants { entries }
+    }
+
+    /// Takes a peer's entries, and persists the ledger if they change it.
+    pub(super) fn merge_ledger(&mut self, peer: NodeId, mut entries: Vec<LedgerEntry>, out: &mut Outbox) {
+        if !self.is_own(peer) {
+            return;
+        }
+        // A secret waits until this node knows of the expulsions before it. Otherwise this node could pass it on to an
+        // expelled node, and a node could plant a secret that outlives its own expulsion.
+        let expulsions = self.expulsions();
+        entries.retain(|entry| entry.pair.as_ref().is_none_or(|pair| pair.expulsions <= expulsions));
+        let before = self.ledger.clone();
+        self.ledger.merge(entries);
+        if self.ledger != before {
+            self.persist(Persist { ledger: Some(self.ledger.entries()), ..Persist::default() }, After::default(), out);
+        }
+    }
+}
