@@ -20,6 +20,7 @@ mod delivery;
 pub mod disk;
 pub mod epoch;
 mod letters;
+#[cfg(feature = "testing")]
 pub mod memory;
 pub mod message;
 pub mod ordered;

@@ -4,13 +4,12 @@
 //! The trait only reads. Writing is an output with a completion ([`crate::io::Output::Persist`]), so the core never waits
 //! for a disk.
 
+#[cfg(feature = "testing")]
 pub mod memory;
 
 use std::ops::RangeInclusive;
-use std::sync::LazyLock;
 
 use crate::history::disk::HistoryStore;
-use crate::history::memory::MemoryHistory;
 use crate::model::condition::{Decision, Subject};
 use crate::model::error::StoreFault;
 use crate::model::grant::ledger::LedgerEntry;
@@ -86,81 +85,51 @@ pub trait Store {
     /// At most `limit` payloads that committed records name and this node lacks, after `after` in the order of hashes.
     fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault>;
 
-    /// At most `limit` committed records that name a payload, from `from` on. A store without such an index names none.
-    fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
-        Ok(Vec::new())
-    }
+    /// At most `limit` committed records that name a payload, from `from` on.
+    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault>;
 
-    /// The copy of a payload, if it is here durably. This method and the next seven serve placement; with their defaults
-    /// a store keeps everything.
-    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
-        Ok(self.holds(hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
-    }
+    /// The copy of a payload, if it is here durably.
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault>;
 
     /// The committed names of a payload; `None` if no live version names it.
-    fn names(&self, _hash: ContentHash) -> Result<Option<Names>, StoreFault> {
-        Ok(None)
-    }
+    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault>;
 
     /// At most `limit` payloads that committed records claim, here or not, after `after` in the order of hashes.
-    fn claimed(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
-        Ok(vec![])
-    }
+    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault>;
 
     /// At most `limit` missing payloads whose kept copy was damaged.
-    fn damaged(&self, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
-        Ok(vec![])
-    }
+    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault>;
 
     /// Whether the store waits for a payload: its copy was damaged, a part of it has come, or the bytes of a covered
     /// version stay until it comes.
-    fn awaits(&self, _hash: ContentHash) -> Result<bool, StoreFault> {
-        Ok(false)
-    }
+    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault>;
 
     /// Bytes of the live versions whose GUIDs name a guest.
-    fn published(&self, _guest: OwnerId) -> u64 {
-        0
-    }
+    fn published(&self, guest: OwnerId) -> u64;
 
     /// The space for payloads.
-    fn space(&self) -> Space {
-        Space::default()
-    }
+    fn space(&self) -> Space;
 
     /// The layout that was persisted last.
-    fn layout(&self) -> Result<Layout, StoreFault> {
-        Ok(Layout::default())
-    }
+    fn layout(&self) -> Result<Layout, StoreFault>;
 
     /// Bytes of all payloads here.
     fn payload_bytes(&self) -> Result<u64, StoreFault>;
 
     /// Whether the disk still has its reserve free after writing so many records. If not, the node accepts only
     /// deletions from others.
-    fn has_room(&self, _records: usize) -> bool {
-        true
-    }
+    fn has_room(&self, records: usize) -> bool;
 
     /// Whether the disk cannot keep up with the writes. If so, records from others wait for a later exchange, so that a
     /// client's write does not wait behind them. The pages of a newcomer's snapshot do not wait.
-    fn is_behind(&self) -> bool {
-        false
-    }
+    fn is_behind(&self) -> bool;
 
-    /// The ledger of grants; an empty one if the store keeps none.
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
-        Ok(vec![])
-    }
+    /// The ledger of grants.
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault>;
 
-    /// A committed decision about conditional writes; none if the store keeps no history.
-    fn decision(&self, _subject: Subject) -> Result<Option<Decision>, StoreFault> {
-        Ok(None)
-    }
+    /// A committed decision about conditional writes.
+    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault>;
 
-    /// The message history; an empty one if the store keeps none.
-    fn history(&self) -> &dyn HistoryStore {
-        static NONE: LazyLock<MemoryHistory> = LazyLock::new(MemoryHistory::default);
-        &*NONE
-    }
+    /// The message history.
+    fn history(&self) -> &dyn HistoryStore;
 }

@@ -3,10 +3,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::LazyLock;
 
+use crate::history::disk::HistoryStore;
+use crate::history::memory::MemoryHistory;
+use crate::model::condition::{Decision, Subject};
 use crate::model::error::StoreFault;
+use crate::model::grant::ledger::LedgerEntry;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, StateHash, first_key};
+use crate::model::keeping::{LocalCopy, Names, Space};
+use crate::model::layout::Layout;
+use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::store::{Missing, Store};
 
@@ -29,7 +37,7 @@ impl MemoryStore {
     }
 }
 
-impl Store for MemoryStore {
+impl BasicStore for MemoryStore {
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
         Ok(self.rows.borrow().get(&key).map(|(_, record)| record.clone()))
     }
@@ -53,5 +61,105 @@ impl Store for MemoryStore {
 
     fn payload_bytes(&self) -> Result<u64, StoreFault> {
         Ok(0)
+    }
+}
+
+/// The part of a [`Store`] that a test has to supply. The resulting store keeps every payload, always has room, and has
+/// no layout, grants or history.
+pub trait BasicStore {
+    /// See [`Store::record`].
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault>;
+    /// See [`Store::keys`].
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault>;
+    /// See [`Store::items`].
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault>;
+    /// See [`Store::holds`].
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault>;
+    /// See [`Store::missing`].
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault>;
+    /// See [`Store::payload_bytes`].
+    fn payload_bytes(&self) -> Result<u64, StoreFault>;
+}
+
+impl<T: BasicStore> Store for T {
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+        BasicStore::record(self, key)
+    }
+
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+        BasicStore::keys(self, hash)
+    }
+
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+        BasicStore::items(self, from, limit)
+    }
+
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+        BasicStore::holds(self, hash)
+    }
+
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault> {
+        BasicStore::missing(self, after, limit)
+    }
+
+    fn payload_bytes(&self) -> Result<u64, StoreFault> {
+        BasicStore::payload_bytes(self)
+    }
+
+    fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+        Ok(Vec::new())
+    }
+
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+        Ok(BasicStore::holds(self, hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
+    }
+
+    fn names(&self, _hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+        Ok(None)
+    }
+
+    fn claimed(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        Ok(vec![])
+    }
+
+    fn damaged(&self, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+        Ok(vec![])
+    }
+
+    fn awaits(&self, _hash: ContentHash) -> Result<bool, StoreFault> {
+        Ok(false)
+    }
+
+    fn published(&self, _guest: OwnerId) -> u64 {
+        0
+    }
+
+    fn space(&self) -> Space {
+        Space::default()
+    }
+
+    fn layout(&self) -> Result<Layout, StoreFault> {
+        Ok(Layout::default())
+    }
+
+    fn has_room(&self, _records: usize) -> bool {
+        true
+    }
+
+    fn is_behind(&self) -> bool {
+        false
+    }
+
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+        Ok(vec![])
+    }
+
+    fn decision(&self, _subject: Subject) -> Result<Option<Decision>, StoreFault> {
+        Ok(None)
+    }
+
+    fn history(&self) -> &dyn HistoryStore {
+        static NONE: LazyLock<MemoryHistory> = LazyLock::new(MemoryHistory::default);
+        &*NONE
     }
 }

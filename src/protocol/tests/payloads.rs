@@ -6,9 +6,10 @@ use gossip_cdn_protocol::io::{Fetch, FetchFault, Outbox};
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::store::Missing;
+use gossip_cdn_protocol::store::memory::BasicStore;
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, Payload, PublicKey, Record, Sha256Digest,
-    Stamp, Store, StoreFault, VectorClock, Version,
+    Stamp, StoreFault, VectorClock, Version,
 };
 
 /// Payloads that are missing.
@@ -41,7 +42,7 @@ impl Bereft {
     }
 }
 
-impl Store for Bereft {
+impl BasicStore for Bereft {
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
         let payload = Payload {
             hash: Self::hash(key.hash.0),

@@ -4,6 +4,7 @@ mod keys;
 mod network;
 
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 
 use super::*;
 use network::{Disk, Net, founded};
@@ -188,7 +189,11 @@ fn run(seed: u64, count: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig {
+        cases: 24,
+        failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("proptest-regressions"))),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn all_deliver_alike_whatever_is_lost_and_whoever_crashes(seed in any::<u64>(), count in 1..=9_usize) {
