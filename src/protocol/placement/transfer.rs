@@ -54,9 +54,11 @@ pub const MAX_IN_FLIGHT: u64 = 24 << 20;
 pub const MIN_IN_FLIGHT: u64 = 512 << 10;
 /// Most throttled transfers at once.
 pub const MAX_THROTTLED: usize = 3;
-/// Most transfers at once. This follows from the limits of the lanes.
-pub const MAX_RUNNING: usize =
-    (MAX_IN_FLIGHT / MAX_BATCH_BYTES + MAX_IN_FLIGHT / MIN_IN_FLIGHT + 2 * (MAX_IN_FLIGHT / PART)) as usize + MAX_THROTTLED;
+/// Most transfers at once: the sum of what the lanes allow.
+pub const MAX_RUNNING: usize = 66 + MAX_THROTTLED;
+const _: () = assert!(
+    (MAX_RUNNING - MAX_THROTTLED) as u64 == MAX_IN_FLIGHT / MAX_BATCH_BYTES + MAX_IN_FLIGHT / MIN_IN_FLIGHT + 2 * (MAX_IN_FLIGHT / PART)
+);
 /// Payloads of at least so many bytes are fetched from several holders at once. A guess: for a smaller one, finding a
 /// second holder takes longer than it saves.
 pub const PARALLEL_FROM: u64 = 16 << 20;
@@ -121,9 +123,9 @@ impl Lane {
     /// The lane for a payload of `size` bytes.
     pub fn of(size: u64, is_throttled: bool, is_cache: bool) -> Self {
         match size {
-            ..=SMALL => Self::Batch,
+            _ if size <= SMALL => Self::Batch,
             _ if is_throttled => Self::Throttled,
-            ..=PART => Self::Medium,
+            _ if size <= PART => Self::Medium,
             _ if is_cache => Self::Cache,
             _ => Self::Large,
         }

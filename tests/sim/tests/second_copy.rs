@@ -67,17 +67,18 @@ fn another_node_keeps_the_payload_at_the_reply_whether_or_not_the_writer_is_a_ke
 
 #[test]
 fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
-    let (mut draining, full, mut with_guest) = (network(2, 3), network(2, 3), World::calm(1, false));
+    let (mut draining, mut full, mut with_guest) = (network(2, 3), network(2, 3), World::calm(1, false));
     draining.drain(1, true);
     full.give(1, 1000);
     with_guest.close();
     (0..2).for_each(|_| _ = with_guest.add());
     with_guest.give_to_guest([1], OwnerId(7), false);
     (0..2).for_each(|host| with_guest.start(host));
-    for (case, mut world) in [network(1, 3), network(3, 1), draining, full, with_guest].into_iter().enumerate() {
+    let cases = [("alone", &mut network(1, 3)), ("one copy", &mut network(3, 1)), ("draining", &mut draining), ("full", &mut full)];
+    for (case, world) in cases.into_iter().chain([("guest", &mut with_guest)]) {
         world.run_for(seconds(15));
-        let call = upload(&mut world, Wish::put(Some(blob(1)), 1, 1 << 20));
-        assert_eq!(world.reply(call), Some(Reply::Replicated(true)), "case {case}");
+        let call = upload(world, Wish::put(Some(blob(1)), 1, 1 << 20));
+        assert_eq!(world.reply(call), Some(Reply::Replicated(true)), "{case}");
     }
 }
 
