@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_shell::map::rfc3339;
+use gossip_cdn_schema::time::rfc3339;
 use instant_acme::{Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy};
 use rustls::ServerConfig;
 use rustls::server::ClientHello;
@@ -25,7 +25,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::issued::Issued;
-use crate::clock::Clock;
+use gossip_cdn_server::clock::Clock;
 
 /// The directory of Let's Encrypt.
 pub const DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";

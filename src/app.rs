@@ -28,13 +28,13 @@ use actix_web::web::{self, Data};
 use futures_util::future::join_all;
 use gossip_cdn_protocol::admission::{Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
-use gossip_cdn_shell::admin_token::AdminToken;
-use gossip_cdn_shell::certificate::Certificate;
-use gossip_cdn_shell::events::Streams;
-use gossip_cdn_shell::guard::{Guards, Hosts, Origins};
-use gossip_cdn_shell::service::Ready;
-use gossip_cdn_shell::tasks::Tasks;
-use gossip_cdn_shell::{problem, request, serve};
+use gossip_cdn_server::admin_token::AdminToken;
+use gossip_cdn_server::certificate::Certificate;
+use gossip_cdn_server::endpoints::Ready;
+use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::guard::{Guards, Hosts, Origins};
+use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_store::{Ailment, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
 use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
@@ -44,13 +44,13 @@ use tokio_util::task::TaskTracker;
 
 pub use self::demo::{RunningDemo, run_demo};
 use crate::acme::{Renewed, Renewer};
-use crate::clock::{self, Clock};
 use crate::config::NodeConfig;
-use crate::driver::{self, Driver, Handle};
-use crate::gossip::{self, PeerContext};
-use crate::peers::lan::{Lan, Segment};
-use crate::peers::{Peers, Transfers, host_of, own_key, public_invitation};
 use crate::{http, s3};
+use gossip_cdn_runtime::driver::{self, Driver, Handle};
+use gossip_cdn_runtime::gossip::{self, PeerContext};
+use gossip_cdn_runtime::peers::lan::{Lan, Segment};
+use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key, public_invitation};
+use gossip_cdn_server::clock::{self, Clock};
 
 /// How long requests in flight may take after a stop was requested.
 const DRAIN: Duration = Duration::from_secs(10);
@@ -210,7 +210,7 @@ impl RunningNode {
 
 /// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` when the node serves.
 pub async fn run_node(config: NodeConfig, announce: impl FnOnce(&RunningNode)) -> Result<(), RunError> {
-    let mut shutdown = std::pin::pin!(gossip_cdn_shell::signals::shutdown().map_err(StartError::System)?);
+    let mut shutdown = std::pin::pin!(gossip_cdn_server::signals::shutdown().map_err(StartError::System)?);
     // The start may wait for the network, so a signal can interrupt it.
     let mut node = tokio::select! {
         node = start(config) => node?,
@@ -227,7 +227,7 @@ pub async fn run_node(config: NodeConfig, announce: impl FnOnce(&RunningNode)) -
 
 /// Runs a bootstrap node until SIGINT or SIGTERM, or until its server fails. Calls `announce` when it serves.
 pub async fn run_bootstrap(config: gossip_cdn_bootstrap::Config, announce: impl FnOnce(SocketAddr)) -> Result<(), RunError> {
-    let shutdown = gossip_cdn_shell::signals::shutdown().map_err(StartError::System)?;
+    let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
     let mut running = gossip_cdn_bootstrap::start(config).await.map_err(StartError::Bootstrap)?;
     announce(running.address);
     tokio::select! {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use gossip_cdn_protocol::StoreFault;
 use gossip_cdn_protocol::io::{NoHolder, WriteFault};
-use gossip_cdn_shell::tasks::Tasks;
+use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 pub use self::open::Opened;
 pub use self::put::Arrived;
 pub use self::write::{Condition, Copies};
-use crate::driver::Handle;
+use gossip_cdn_runtime::driver::Handle;
 
 /// The blob operations of a node.
 #[derive(Clone)]

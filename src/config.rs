@@ -10,8 +10,6 @@ mod demo;
 mod flags;
 mod hosts;
 mod lan;
-mod size;
-mod span;
 mod vault;
 
 use std::collections::BTreeMap;
@@ -26,23 +24,20 @@ use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::object;
 use gossip_cdn_protocol::placement::layout::{CopyCount, MAX_ZONE, PlacementConfig};
-use gossip_cdn_shell::admin_token::AdminToken;
-use gossip_cdn_shell::logging::{DEFAULT_FILTER, LogFormat};
+use gossip_cdn_schema::size::Size;
+use gossip_cdn_server::admin_token::AdminToken;
+use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
+use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, Patience};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
 
 pub use self::vault::{Provider, VaultConfig};
 use crate::acme::{self, AcmeSettings};
-use crate::http::{
-    self, Audience,
-    patience::{CLIENT_IDLE, CLIENT_RATE, Patience},
-};
+use crate::http::{self, Audience};
 pub use demo::DemoConfig;
 pub use flags::NodeArgs;
 use flags::read_file;
 pub use lan::LanSetting;
-pub use size::Size;
-pub use span::Span;
 
 /// Default address of the bootstrap node.
 pub const BOOTSTRAP: &str = "http://127.0.0.1:7700";
@@ -643,7 +638,10 @@ mod tests {
             resolve(&format!("--listen 0.0.0.0:1 --write-token {}", path.display()))
         };
         let config = read("hunter2\n").unwrap();
-        assert_eq!(config.http_settings("http://a:1", false).write_token.as_deref(), Some("hunter2"));
+        assert_eq!(
+            config.http_settings("http://a:1", false, AdminToken::new(Path::new("."), config.listen).unwrap()).write_token.as_deref(),
+            Some("hunter2")
+        );
         assert!(!format!("{config:?}").contains("hunter2"));
         assert!(config.exposure(false).is_some_and(|exposure| exposure.contains("every node")) && config.exposure(true).is_none());
         assert!(resolve("--listen 0.0.0.0:1").unwrap().exposure(false).is_some_and(|exposure| exposure.contains("--write-token")));

@@ -45,12 +45,10 @@ mod metrics;
 mod network;
 mod objects;
 mod page;
-pub mod patience;
 mod placement;
 mod range;
 mod scrub;
 mod site;
-pub(crate) mod stage;
 mod status;
 mod tokens;
 mod upload;
@@ -66,12 +64,15 @@ use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
 use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_shell::admin_token::AdminToken;
-use gossip_cdn_shell::events::Streams;
-use gossip_cdn_shell::problem::Problem;
-use gossip_cdn_shell::stream::Stream;
-use gossip_cdn_shell::tasks::Tasks;
-use gossip_cdn_shell::{assets, problem, request, service};
+use gossip_cdn_schema::links::{blob_in, is_payload};
+use gossip_cdn_server::admin_token::AdminToken;
+use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::stream::Stream;
+use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_server::{assets, endpoints, problem, request};
 use gossip_cdn_store::{Scrub, Store};
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
@@ -80,12 +81,11 @@ use utoipa_actix_web::OpenApiFactory;
 
 use crate::blobs::{Blobs, Limits};
 use crate::buckets::Buckets;
-use crate::driver::Handle;
-use crate::gossip::{self, Strangers};
-use crate::peers::reports::Reports;
 pub use auth::{ACCESS_KEY, NO_SECRET};
+use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_runtime::gossip::{self, Strangers};
+use gossip_cdn_runtime::peers::reports::Reports;
 use keys::KeyPath;
-use patience::Patience;
 pub use site::Site;
 
 /// What clients without a token get at a node of a closed network.
@@ -201,8 +201,8 @@ impl Context {
 /// For who asks for a path or a method that does not exist.
 const HINT: &str = "Uploads go to PUT /NAME, PUT /BUCKET/KEY or POST /blobs; /openapi.json describes every path.";
 
-/// Mounts the public routes and their OpenAPI description. The application adds [`service::Ready`] to its data,
-/// [`gossip_cdn_shell::problem::not_found`] as its default service, and one [`Peers`](crate::peers::Peers) for each of
+/// Mounts the public routes and their OpenAPI description. The application adds [`endpoints::Ready`] to its data,
+/// [`gossip_cdn_server::problem::not_found`] as its default service, and one [`Peers`](gossip_cdn_runtime::peers::Peers) for each of
 /// its threads.
 pub fn configure(context: Context) -> impl Fn(&mut ServiceConfig) + Clone + Send + 'static {
     let context = Data::new(context);
@@ -210,11 +210,11 @@ pub fn configure(context: Context) -> impl Fn(&mut ServiceConfig) + Clone + Send
         let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
         mount(&mut routes);
         let Routes { config, mut api } = routes;
-        config.app_data(Data::new(service::Document::new(&api)));
+        config.app_data(Data::new(endpoints::Document::new(&api)));
         // Almost any path takes a PUT. Leave that out here, so that a mistyped /status gets 404 instead of 405.
         api.paths.paths.remove(upload::NAMED);
         api.paths.paths.remove(objects::KEYED);
-        let known = problem::Routes::new(service::routes(&api).chain(gossip::routes()), HINT);
+        let known = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);
         config.app_data(Data::new(known)).app_data(Data::new(page::ASSETS)).app_data(context.clone());
     }
 }
@@ -266,9 +266,9 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(messages::one);
     routes.add(messages::adopt);
     routes.add(metrics::metrics);
-    routes.add(service::healthz);
-    routes.add(service::readyz);
-    routes.add(service::openapi);
+    routes.add(endpoints::healthz);
+    routes.add(endpoints::readyz);
+    routes.add(endpoints::openapi);
     routes.add(buckets::list_buckets);
     routes.add(buckets::list_keys);
     routes.add(buckets::make_bucket);
@@ -312,7 +312,7 @@ impl Routes<'_> {
 /// the option `TCP_USER_TIMEOUT` (RFC 5482), which also ends a connection whose window stays shut.
 pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone + Send + 'static {
     move |connection, data| {
-        data.insert(body::GivenUp::default());
+        data.insert(GivenUp::default());
         if connection.is_encrypted() {
             data.insert(links::Encrypted);
         }
@@ -332,13 +332,13 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
 /// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for payloads, whose own
 /// `HEAD` reads none.
 pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
-    let is_payload = links::is_payload(request.path());
+    let is_payload = is_payload(request.path());
     let reach = match examine(request.request()).await {
         Ok(reach) => reach,
         Err(fault) => {
             let problem = if is_payload { download::shared(fault) } else { Problem::from(fault) };
-            let body = body::Body::new(request.extract::<actix_web::web::Payload>().await?, Patience::default());
-            request.conn_data::<body::GivenUp>().inspect(|given_up| given_up.hold(body));
+            let body = Body::new(request.extract::<actix_web::web::Payload>().await?, Patience::default());
+            request.conn_data::<GivenUp>().inspect(|given_up| given_up.hold(body));
             return Ok(request.error_response(problem));
         }
     };
@@ -353,7 +353,7 @@ async fn examine(request: &HttpRequest) -> Result<auth::Reach, errors::Fault> {
     let Some(context) = request.app_data::<Data<Context>>() else { return Ok(auth::Reach::Public) };
     let key = KeyPath::of(request, context).await?;
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
-    let blob = links::blob_in(request.match_info().as_str())?;
+    let blob = blob_in(request.match_info().as_str())?;
     let reach = auth::admit(request, context, key.as_ref(), blob).await?;
     if let Some(blob) = blob {
         request.extensions_mut().insert(blob);

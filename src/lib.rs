@@ -19,7 +19,7 @@
 //! | `vault` | an S3 bucket behind the disk (`--payloads`), with the feature `object-store` |
 //! | [`acme`] | gets and renews the certificate for clients |
 //! | `src/web` | the page's modules, style and picture, embedded in node and bootstrap node |
-//! | `gossip_cdn_shell` (`src/shell`) | what node and bootstrap node share |
+//! | `gossip_cdn_server` (`src/server`) | what node and bootstrap node share |
 //!
 //! Where is the rule for ...?
 //!
@@ -64,14 +64,9 @@ pub mod blobs;
 pub mod buckets;
 pub mod cli;
 pub mod config;
-pub mod driver;
 #[cfg(test)]
 mod fixture;
-pub mod gossip;
 pub mod http;
-pub mod peers;
 pub mod s3;
 #[cfg(feature = "object-store")]
 pub mod vault;
-
-pub use gossip_cdn_shell::clock;

@@ -7,7 +7,7 @@ use gossip_cdn::app::{self, RunError};
 use gossip_cdn::cli::{self, Invocation, Misuse, USAGE};
 use gossip_cdn::config::{BootstrapConfig, DemoConfig, NodeConfig};
 use gossip_cdn::http::{ACCESS_KEY, NO_SECRET};
-use gossip_cdn_shell::logging::{self, LogFormat};
+use gossip_cdn_server::logging::{self, LogFormat};
 
 /// jemalloc returns the memory of closed connections to the system within seconds; the C library's allocator keeps it.
 #[cfg(feature = "jemalloc")]

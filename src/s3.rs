@@ -39,7 +39,7 @@ use std::time::{Duration, SystemTime};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_shell::guard::Guards;
+use gossip_cdn_server::guard::Guards;
 use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
 use send_wrapper::SendWrapper;
@@ -51,7 +51,7 @@ pub use self::multipart::sweep;
 pub use self::screening::is_s3;
 use crate::http::Context;
 use crate::http::auth::Signer;
-use crate::http::body::Body;
+use gossip_cdn_server::body::Body;
 
 /// The region that the node names. Clients may sign for any.
 const REGION: &str = "gossip";

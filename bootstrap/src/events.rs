@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::wire::Join;
 use gossip_cdn_protocol::{MemberState, NodeId};
-use gossip_cdn_shell::events::Event;
+use gossip_cdn_server::events::Event;
 use serde::Serialize;
 use utoipa::ToSchema;
 

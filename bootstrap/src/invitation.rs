@@ -8,9 +8,9 @@ use actix_web::http::StatusCode;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::admission::{FORMAT, Invitation};
 use gossip_cdn_protocol::wire::Join;
-use gossip_cdn_shell::clock::Clock;
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::clock::Clock;
+use gossip_cdn_server::problem::Problem;
 
 /// An invitation for everybody.
 #[derive(Debug, Clone)]

@@ -25,10 +25,10 @@ use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
 use clap::Args;
-use gossip_cdn_shell::clock::{self, Clock};
-use gossip_cdn_shell::events::Streams;
-use gossip_cdn_shell::guard::{self, Guards, Hosts, Origins};
-use gossip_cdn_shell::{problem, request, serve, service};
+use gossip_cdn_server::clock::{self, Clock};
+use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::guard::{self, Guards, Hosts, Origins};
+use gossip_cdn_server::{endpoints, problem, request, serve};
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use utoipa::openapi::{Info, OpenApi, OpenApiBuilder};
 use utoipa_actix_web::AppExt;
@@ -156,8 +156,8 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
     let app = move || {
         let (app, api) = App::new().into_utoipa_app().openapi(description()).configure(routes::configure(&context)).split_for_parts();
         app.app_data(guards.clone())
-            .app_data(Data::new(service::Document::new(&api)))
-            .app_data(Data::new(problem::Routes::new(service::routes(&api), HINT)))
+            .app_data(Data::new(endpoints::Document::new(&api)))
+            .app_data(Data::new(problem::Routes::new(endpoints::routes(&api), HINT)))
             .configure(problem::configure)
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(request::head_as_get))

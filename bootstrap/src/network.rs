@@ -5,13 +5,13 @@
 //! 3. Introductions go on when the disk fails. The failure is logged once, and `/readyz` reports it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use gossip_cdn_protocol::horizon::Horizon;
 use gossip_cdn_protocol::wire::{Envelope, Introduction, Join, VERSION};
 use gossip_cdn_protocol::{MemberState, NodeId};
-use gossip_cdn_shell::clock::Clock;
-use gossip_cdn_shell::events::{Feed, Listener};
+use gossip_cdn_server::clock::Clock;
+use gossip_cdn_server::events::{Feed, Listener};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Disk, Found};
 use crate::events::Change;
@@ -85,7 +85,7 @@ impl Network {
     /// Writes all unsaved changes and returns when they are durable. It blocks.
     pub fn save(&self) {
         // A caller that had to wait here usually finds that the commit before it saved its change.
-        let disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let disk = self.disk.lock();
         let Some(disk) = disk.as_ref() else { return };
         let unsaved = self.registry().take_unsaved();
         if unsaved.members.is_empty() {
@@ -110,7 +110,7 @@ impl Network {
     /// a little after the server reports its end.
     pub fn close(&self) {
         self.save();
-        drop(self.disk.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.disk.lock().take());
     }
 
     /// An error while the registry cannot be written to disk.
@@ -137,6 +137,6 @@ impl Network {
 
     fn registry(&self) -> MutexGuard<'_, Registry> {
         // A panic under this lock breaks no invariant, so a poisoned lock is still usable.
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 }

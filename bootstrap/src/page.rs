@@ -3,19 +3,19 @@
 //!
 //! 1. Everything that members report about themselves is escaped text. Only addresses become links, and they are
 //!    checked base URLs.
-//! 2. The page runs the embedded modules and nothing else ([`gossip_cdn_shell::page`]).
+//! 2. The page runs the embedded modules and nothing else ([`gossip_cdn_server::page`]).
 //! 3. The size of the page is bounded, however large the network is.
 
 use actix_web::HttpResponse;
-use gossip_cdn_shell::assets::Assets;
-use gossip_cdn_shell::map::{Map, NodeView};
-use gossip_cdn_shell::page::{Page, Text};
+use gossip_cdn_schema::map::{Map, NodeView};
+use gossip_cdn_server::assets::Assets;
+use gossip_cdn_server::page::{Page, Text};
 
 /// Most members in the table.
 const ROWS: usize = 256;
 
 /// The files of the page.
-pub const ASSETS: Assets = Assets(gossip_cdn_shell::assets!("../../src/web":
+pub const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "page.css" "icon.svg" "bootstrap.js" "api.js" "dom.js" "format.js" "live.js" "map.js" "marks.js" "members.js" "notices.js" "texts.js"));
 
 const FOOT: &str =
@@ -74,7 +74,7 @@ fn row(node: &NodeView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_shell::map::{MemberView, Report};
+    use gossip_cdn_schema::map::{MemberView, Report};
 
     use super::*;
 

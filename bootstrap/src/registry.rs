@@ -22,7 +22,8 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::wire::Join;
 use gossip_cdn_protocol::{Instant, Member, MemberState, NodeId, Now, WallTime};
-use gossip_cdn_shell::map::{Report, rfc3339};
+use gossip_cdn_schema::map::Report;
+use gossip_cdn_schema::time::rfc3339;
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::IteratorRandom;

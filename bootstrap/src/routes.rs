@@ -10,10 +10,10 @@ use actix_web::{FromRequest as _, HttpMessage, HttpRequest, HttpResponse, get, p
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_protocol::horizon::Horizon;
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Join, Program, SMALL_CALL, VERSION};
-use gossip_cdn_shell::events::Streams;
-use gossip_cdn_shell::map::Map;
-use gossip_cdn_shell::problem::Problem;
-use gossip_cdn_shell::{assets, exposition, service};
+use gossip_cdn_schema::map::Map;
+use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::{assets, endpoints, exposition};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use utoipa_actix_web::service_config::ServiceConfig;
@@ -51,7 +51,7 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
         let network = Arc::clone(&context.network);
         config
             .app_data(Data::new(context.clone()))
-            .app_data(Data::new(service::Ready::new(move || network.ready())))
+            .app_data(Data::new(endpoints::Ready::new(move || network.ready())))
             .app_data(PayloadConfig::new(MAX_BODY))
             .service(join)
             .service(invitation)
@@ -61,10 +61,10 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
             .app_data(Data::new(page::ASSETS))
             .service(front)
             .service(assets::asset)
-            .service(service::healthz)
-            .service(service::readyz)
+            .service(endpoints::healthz)
+            .service(endpoints::readyz)
             .service(metrics)
-            .service(service::openapi);
+            .service(endpoints::openapi);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_shell::map::{Exchange, Map, MemberView, NodeView};
+use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView};
 use serde::Serialize;
 use utoipa::ToSchema;
 

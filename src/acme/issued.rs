@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_shell::certificate::{HTTP, showing};
-use gossip_cdn_shell::tls::provider;
+use gossip_cdn_server::certificate::{HTTP, showing};
+use gossip_cdn_server::tls::provider;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
@@ -65,7 +65,7 @@ fn time(reader: BERReader<'_, '_>) -> ASN1Result<WallTime> {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_shell::map::rfc3339;
+    use gossip_cdn_schema::time::rfc3339;
 
     use super::*;
 

@@ -26,7 +26,7 @@ impl RunningDemo {
 
 /// Runs the demo until SIGINT or SIGTERM, or until a node ends by itself. Calls `announce` when all nodes serve.
 pub async fn run_demo(config: DemoConfig, announce: impl FnOnce(&RunningDemo)) -> Result<(), RunError> {
-    let shutdown = gossip_cdn_shell::signals::shutdown().map_err(StartError::System)?;
+    let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
     let mut demo = start_demo(config).await?;
     announce(&demo);
     let fault = tokio::select! {

@@ -4,7 +4,7 @@ use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::middleware::Next;
 use actix_web::web::Data;
-use gossip_cdn_shell::guard::Guards;
+use gossip_cdn_server::guard::Guards;
 
 use crate::{http, s3};
 

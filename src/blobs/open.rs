@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::stream::{self, Source};
 use super::{BlobFault, Blobs};
-use crate::peers::Relay;
+use gossip_cdn_runtime::peers::Relay;
 
 /// How long a reader waits for the first byte of a payload that is not here. A guess: longer than people wait, shorter
 /// than proxies do.
@@ -198,12 +198,12 @@ mod tests {
     use gossip_cdn_protocol::{Content, ContentHash, NodeId, Persist, Sha256Digest, Stamp, VectorClock, Version};
     use uuid::Uuid;
 
-    use gossip_cdn_shell::tasks::Tasks;
+    use gossip_cdn_server::tasks::Tasks;
 
     use super::super::Limits;
     use super::*;
-    use crate::driver::{self, Inbox};
     use crate::fixture;
+    use gossip_cdn_runtime::driver::{self, Inbox};
     use gossip_cdn_store::{INLINE_MAX, Next, Pin, Writer};
 
     /// Blobs in a folder of their own, and a core that never answers. Nothing is committed until the writer runs.

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 
 use super::buffers::Buffer;
 use super::open::Wanted;
-use crate::peers::Relay;
+use gossip_cdn_runtime::peers::Relay;
 use gossip_cdn_store::{Arriving, FirstReading, ReadFault, read_at_hand};
 
 /// The first chunk of a body.

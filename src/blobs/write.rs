@@ -67,7 +67,7 @@ impl Condition {
 }
 
 impl Blobs {
-    /// Writes if the condition holds, which the history decides. See [`crate::driver::Handle::write`] for `life`.
+    /// Writes if the condition holds, which the history decides. See [`gossip_cdn_runtime::driver::Handle::write`] for `life`.
     pub(super) async fn write(&self, write: Write, condition: &Condition, life: Option<Life>) -> Result<Written, WriteFault> {
         self.driver.write(Write { condition: condition.rule.clone(), ..write }, life).await
     }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_protocol::{BlobId, VersionId};
 
-use crate::http::keys;
+use gossip_cdn_schema::keys;
 
 /// The base URL of a node, without a slash at its end.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

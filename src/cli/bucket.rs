@@ -12,7 +12,7 @@ use super::fault::{CommandFault, Tally};
 use super::list::{PAGE, size_of};
 use super::screen::{Screen, entries, printable, table, text_of};
 use super::{Connection, Outcome};
-use crate::http::keys::{is_folder, path_of};
+use gossip_cdn_schema::keys::{is_folder, path_of};
 
 /// Arguments of `bucket`.
 #[derive(Debug, Args)]

@@ -14,7 +14,7 @@ use super::client::Client;
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, bytes, entries, printable, table};
 use super::{Connection, Outcome};
-use crate::clock::Clock;
+use gossip_cdn_server::clock::Clock;
 
 /// If two clocks differ by more, warn: they decide which of two concurrent writes is the later one.
 const CLOCK_WARN: Duration = Duration::from_secs(5);

@@ -21,8 +21,8 @@ use super::client::Client;
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
-use crate::http::keys::base_name;
 use fetch::Break;
+use gossip_cdn_schema::keys::base_name;
 use part::{Part, Pipe};
 
 /// Most attempts, if the blob is replaced during each of them.

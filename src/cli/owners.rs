@@ -13,7 +13,7 @@ use super::client::{Client, collect};
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, entries, text_of};
 use super::{Connection, Outcome};
-use crate::config::Span;
+use gossip_cdn_schema::time::Span;
 
 /// Arguments of `invite`.
 #[derive(Debug, Args)]

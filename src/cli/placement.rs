@@ -11,7 +11,7 @@ use super::client::{Client, collect, with_query};
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, bytes, entries, text_of};
 use super::{Connection, Outcome};
-use crate::config::Span;
+use gossip_cdn_schema::time::Span;
 
 /// How often to ask the node for its progress.
 const ASK: Duration = Duration::from_millis(500);

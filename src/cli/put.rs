@@ -38,7 +38,7 @@ use super::client::{self, Client, IDLE, with_query};
 use super::fault::{CommandFault, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
-use crate::http::keys::path_of;
+use gossip_cdn_schema::keys::path_of;
 
 /// Uploads in progress at the same time.
 const AT_ONCE: usize = 4;

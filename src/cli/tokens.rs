@@ -11,7 +11,8 @@ use super::fault::{CommandFault, Tally};
 use super::list::delete;
 use super::screen::{Screen, bytes, entries, table, text_of};
 use super::{Connection, Outcome};
-use crate::config::{Size, Span};
+use gossip_cdn_schema::size::Size;
+use gossip_cdn_schema::time::Span;
 
 /// Arguments of `token`.
 #[derive(Debug, Args)]

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
-use gossip_cdn_shell::logging::LogFormat;
+use gossip_cdn_server::logging::LogFormat;
 
 use super::{ConfigError, NodeConfig};
 

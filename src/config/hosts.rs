@@ -7,7 +7,7 @@ use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_protocol::object::{BadObject, is_bucket_name};
 
 use super::{ConfigError, NodeConfig};
-use crate::peers::host_of;
+use gossip_cdn_runtime::peers::host_of;
 
 /// Sorts the values into the node's names and the buckets by their names. Requests may use a name with any port.
 pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String, String>), ConfigError> {

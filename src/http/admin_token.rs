@@ -2,7 +2,7 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -1,4 +1,4 @@
-//! What clients may do at this node. [`crate::gossip`] says which nodes may call it.
+//! What clients may do at this node. [`gossip_cdn_runtime::gossip`] says which nodes may call it.
 //!
 //! 1. In an open network everybody reads. Everybody does the rest too, unless the node has a write token or a key pair.
 //! 2. In a closed network, the link of a blob opens it. At a private node only a shared link does.
@@ -30,7 +30,7 @@ use actix_web::web::Data;
 use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::grant::{Grant, Invalid, Right};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 
 pub(crate) use self::allowance::Allowance;
 use self::credentials::Credentials;
@@ -43,8 +43,8 @@ pub(super) use self::watched::Watched;
 pub(super) use self::way::{FromHere, looks_local};
 use super::errors::Fault;
 use super::keys::KeyPath;
-use super::{Audience, Context, Settings, links};
-use crate::gossip;
+use super::{Audience, Context, Settings};
+use gossip_cdn_runtime::gossip;
 
 /// What everybody may get of a closed network, beside blobs: the page without anything in it, and whether the node works.
 const OPEN: [&str; 5] = ["/", "/-/admin-token", "/healthz", "/openapi.json", "/readyz"];
@@ -153,7 +153,8 @@ pub(super) async fn admit(request: &HttpRequest, context: &Context, key: Option<
     }
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
     let path = request.match_info().as_str();
-    let (linked, object) = (blob.filter(|_| reads && links::is_opened_by_link(path)), blob.filter(|blob| blob.is_of_key()));
+    let (linked, object) =
+        (blob.filter(|_| reads && gossip_cdn_schema::links::is_opened_by_link(path)), blob.filter(|blob| blob.is_of_key()));
     if let Some(blob) = linked.filter(|_| settings.closed) {
         if let Some(share) = share_of(request)? {
             credentials::check_share(context, blob, share).await?.map_err(Denial::Link)?;

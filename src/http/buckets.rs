@@ -2,8 +2,8 @@
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,10 +12,11 @@ use super::Context;
 use super::auth::{MayDelete, MayRead, MayWrite};
 use super::described::written;
 use super::errors::Fault;
-use super::keys::{bucket_name, path_of};
+use super::keys::bucket_name;
 use super::links::origin_of;
 use super::list::page_limit;
 use crate::buckets::Bucket;
+use gossip_cdn_schema::keys::path_of;
 
 const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 

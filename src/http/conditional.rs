@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use actix_web::http::header::{self, HeaderMap, HeaderName};
 use gossip_cdn_protocol::{ContentHash, Record, Stamp, WallTime};
+use gossip_cdn_schema::headers::entity_tag;
 
 use crate::blobs::Condition;
 
@@ -49,16 +50,6 @@ pub(super) enum ReadOutcome {
     NotModified,
     /// 412.
     Failed,
-}
-
-/// The entity tag of a payload.
-pub(crate) fn entity_tag(hash: &ContentHash) -> String {
-    let mut tag = String::with_capacity(38);
-    tag.push_str("\"b3-");
-    let digit = |nibble: u8| char::from_digit(u32::from(nibble), 16);
-    tag.extend(hash.0.iter().take(16).flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).flatten());
-    tag.push('"');
-    tag
 }
 
 /// When a version was written, in whole seconds like HTTP dates. Never later than now, even if the clock of another

@@ -3,7 +3,7 @@
 use actix_web::web::{Data, Path, ReqData};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 
 use super::auth::MayDelete;
 use super::errors::Fault;

@@ -1,12 +1,12 @@
 //! The description of a blob in JSON.
 
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, VersionId, WallTime};
-use gossip_cdn_shell::map;
+use gossip_cdn_schema::time::rfc3339;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::conditional::entity_tag;
-use super::links::link_of;
+use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_schema::links::link_of;
 
 /// The description of a blob.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -89,7 +89,7 @@ impl Described {
 /// When a version was written, in the format of RFC 3339. Never later than now, even if the clock of another node is
 /// ahead.
 pub(super) fn written(stamp: Stamp, now: WallTime) -> String {
-    map::rfc3339(stamp.wall().min(now))
+    rfc3339(stamp.wall().min(now))
 }
 
 #[cfg(test)]
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn times_are_rfc_3339_to_the_end_of_the_calendar() {
-        assert_eq!(map::rfc3339(WallTime(784_111_777_500)), "1994-11-06T08:49:37.500Z");
-        assert_eq!(map::rfc3339(WallTime(u64::MAX)), "9999-12-31T23:59:59.999Z");
+        assert_eq!(rfc3339(WallTime(784_111_777_500)), "1994-11-06T08:49:37.500Z");
+        assert_eq!(rfc3339(WallTime(u64::MAX)), "9999-12-31T23:59:59.999Z");
     }
 }

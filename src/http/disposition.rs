@@ -8,9 +8,12 @@
 //!    header.
 
 use actix_web::http::header::HeaderValue;
+use gossip_cdn_protocol::Payload;
+use gossip_cdn_schema::keys::base_name;
+use gossip_cdn_server::content_policy::Stage;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::media::essence;
+use gossip_cdn_schema::headers::essence;
 
 /// Types that a browser shows without running anything in them, besides texts.
 const INLINE: &[&str] = &[
@@ -109,6 +112,23 @@ pub(super) fn content_disposition(media_type: &str, file_name: Option<&str>, dow
 /// The name for clients that know only ASCII.
 fn ascii_name(name: &str) -> String {
     name.chars().map(|c| if matches!(c, ' '..='~') && !matches!(c, '"' | '%' | '\\') { c } else { '_' }).collect()
+}
+
+/// The types of pages.
+const PAGES: [&str; 3] = ["application/xhtml+xml", "image/svg+xml", "text/html"];
+
+/// The `Content-Disposition` of a payload. The one that an object keeps cannot open what a browser has to save.
+pub(super) fn of_payload(stage: Stage, payload: &Payload, save: bool) -> HeaderValue {
+    let Payload { media_type, file_name, object, .. } = payload;
+    let Some(object) = object else { return content_disposition(media_type, file_name.as_deref(), save) };
+    let is_page = !save && (stage == Stage::Site || stage == Stage::Sandbox && PAGES.contains(&&*essence(media_type)));
+    let opens = is_page || !save && is_inline(media_type);
+    let kept = object.headers.get("content-disposition").filter(|kept| opens || essence(kept) == "attachment");
+    match kept.and_then(|kept| HeaderValue::from_str(kept).ok()) {
+        Some(kept) => kept,
+        None if is_page => HeaderValue::from_static("inline"),
+        None => content_disposition(media_type, Some(base_name(&object.key)), save),
+    }
 }
 
 #[cfg(test)]

@@ -21,8 +21,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream;
 use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
-use gossip_cdn_shell::page::Text;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::page::Text;
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::PayloadReader;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -32,13 +32,13 @@ use super::conditional::{self, ReadOutcome};
 use super::digests;
 use super::errors::Fault;
 use super::heads::{self, EXPOSED, Subject, media_type, timing};
-use super::links::{is_payload, link};
 use super::media::BYTES;
 use super::range::{Selection, select};
-use super::stage::Stage;
 use super::{Context, accept};
 use crate::blobs::{self, Opened};
-use crate::peers::{self, Peers, Relay};
+use gossip_cdn_runtime::peers::{self, Peers, Relay};
+use gossip_cdn_schema::links::{is_payload, link};
+use gossip_cdn_server::content_policy::Stage;
 
 /// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch may wait behind
 /// others, or be far from the range. A guess: a round trip between continents.

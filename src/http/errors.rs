@@ -13,19 +13,19 @@ use gossip_cdn_protocol::io::{AdoptFault, ForgetFault, SayFault, WriteFault};
 use gossip_cdn_protocol::placement::NoPlace;
 use gossip_cdn_protocol::placement::layout::LayoutFault;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault, VersionId};
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::ListFault;
 use rustix::io::Errno;
 
 use super::Context;
 use super::auth::Denial;
-use super::body::{Body, GivenUp};
-use super::conditional::entity_tag;
-use super::patience::Patience;
 use crate::blobs;
 use crate::buckets::BucketFault;
-use crate::driver::Stopped;
+use gossip_cdn_runtime::driver::Stopped;
+use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::timeout::Patience;
 
 /// Why a request is not done.
 #[derive(Debug)]

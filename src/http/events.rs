@@ -2,13 +2,13 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_shell::events::Event;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::events::Event;
+use gossip_cdn_server::problem::Problem;
 use serde::Serialize;
 
 use super::Context;
 use super::auth::Watched;
-use crate::driver::Change;
+use gossip_cdn_runtime::driver::Change;
 
 /// The data of an event. An event has the name of its schema, in lower case.
 #[derive(Debug, Serialize, utoipa::ToSchema)]

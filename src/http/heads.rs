@@ -7,11 +7,10 @@ use actix_web::HttpResponseBuilder;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 
-use super::conditional;
 use super::digests;
-use super::disposition::readable;
+use super::disposition::{self, readable};
 use super::media::BYTES;
-use super::stage::Stage;
+use gossip_cdn_server::content_policy::Stage;
 
 /// The headers that a script of another origin may read.
 pub(super) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \
@@ -46,7 +45,7 @@ pub(super) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
     // A bucket may become private, so caches have to ask about its objects.
     let cached = if pinned && payload.object.is_none() { lasting } else { const { HeaderValue::from_static("no-cache") } };
     answer
-        .insert_header((header::ETAG, conditional::entity_tag(&payload.hash)))
+        .insert_header((header::ETAG, gossip_cdn_schema::headers::entity_tag(&payload.hash)))
         .insert_header((header::LAST_MODIFIED, value(httpdate::HttpDate::from(modified))))
         .insert_header((header::CACHE_CONTROL, cached))
         .insert_header((VERSION, value(version)))
@@ -73,7 +72,7 @@ pub(super) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, c
     let readable = readable.and_then(|text| HeaderValue::try_from(text).ok());
     answer
         .insert_header((header::CONTENT_TYPE, readable.unwrap_or_else(|| media_type(payload))))
-        .insert_header((header::CONTENT_DISPOSITION, stage.disposition(payload, save)))
+        .insert_header((header::CONTENT_DISPOSITION, disposition::of_payload(stage, payload, save)))
         .insert_header((digests::REPR_DIGEST, digests::value(&payload.sha256)))
         .insert_header((header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") }))
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }))

@@ -3,7 +3,7 @@
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 use qrcode::QrCode;
 use qrcode::render::svg;
 use serde::Serialize;
@@ -13,7 +13,8 @@ use super::Context;
 use super::auth::MayRead;
 use super::auth::share_of;
 use super::errors::Fault;
-use super::links::{link, origin_of};
+use super::links::origin_of;
+use gossip_cdn_schema::links::link;
 
 /// The nodes that hold the winner's payload durably.
 #[derive(Debug, Serialize, ToSchema)]

@@ -8,9 +8,9 @@ use actix_web::{HttpResponse, post};
 use gossip_cdn_protocol::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
 use gossip_cdn_protocol::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
-use gossip_cdn_shell::clock;
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::clock;
+use gossip_cdn_server::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -1,10 +1,4 @@
-//! The paths of keys.
-//!
-//! | path | bucket |
-//! |---|---|
-//! | `/BUCKET/KEY` | one of this node's owner, unless a route has its name |
-//! | `/-/buckets/BUCKET/KEY` | any one of this node's owner |
-//! | `/~OWNER/BUCKET/KEY` | one of that owner |
+//! The bucket or key that a request names. [`gossip_cdn_schema::keys`] lists the forms of its path.
 //!
 //! The node reads a path once, so the check of rights and the route cannot understand it differently.
 
@@ -12,34 +6,11 @@ use actix_web::HttpRequest;
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::object::{BadObject, is_bucket_name};
 use gossip_cdn_protocol::owner::OwnerId;
-use percent_encoding::{AsciiSet, percent_decode_str, utf8_percent_encode};
+use gossip_cdn_schema::keys::split;
+use percent_encoding::percent_decode_str;
 
 use super::Context;
 use super::errors::Fault;
-use super::links::SEGMENT;
-
-/// The first segments of routes. This list does not grow, because new routes begin with `/-/`.
-const ROUTES: [&str; 17] = [
-    "blobs",
-    "events",
-    "gossip",
-    "healthz",
-    "invitations",
-    "key",
-    "members",
-    "messages",
-    "metrics",
-    "network",
-    "openapi.json",
-    "owners",
-    "readyz",
-    "scrub",
-    "shares",
-    "status",
-    "tokens",
-];
-/// The characters of a key that a path escapes.
-const ESCAPED: &AsciiSet = &SEGMENT.remove(b'/');
 
 /// The key or folder that a request names.
 #[derive(Debug, Clone)]
@@ -78,19 +49,6 @@ impl KeyPath {
     }
 }
 
-/// The owner's name, the bucket and the escaped key in a path.
-pub(crate) fn split(path: &str) -> Option<(Option<&str>, &str, &str)> {
-    if let Some(rest) = path.strip_prefix("/-/buckets/") {
-        return rest.split_once('/').map(|(bucket, key)| (None, bucket, key));
-    }
-    let (owner, rest) = match ["/~", "/%7E", "/%7e"].iter().find_map(|tilde| path.strip_prefix(tilde)) {
-        Some(rest) => rest.split_once('/').map(|(owner, rest)| (Some(owner), rest))?,
-        None => (None, path.strip_prefix('/')?),
-    };
-    let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-    ((owner.is_some() || !ROUTES.contains(&bucket)) && is_bucket_name(bucket)).then_some((owner, bucket, key))
-}
-
 async fn owner_named(context: &Context, name: String) -> Result<OwnerId, Fault> {
     let found = context.driver.look(move |node, _| {
         let mut members = node.membership().others().map(|(member, _)| member).chain([node.membership().me()]);
@@ -104,28 +62,10 @@ pub(super) fn bucket_name(name: &str) -> Result<&str, Fault> {
     if is_bucket_name(name) { Ok(name) } else { Err(Fault::Bad("bad-bucket", format!("Choose another name: {}.", BadObject::Bucket))) }
 }
 
-/// Whether a key is that of a folder.
-pub(crate) fn is_folder(key: &str) -> bool {
-    key.is_empty() || key.ends_with('/')
-}
-
-/// The last segment of a key.
-pub(crate) fn base_name(key: &str) -> &str {
-    key.rsplit('/').next().unwrap_or(key)
-}
-
-/// A key as a path has it.
-pub(crate) fn escaped(key: &str) -> String {
-    utf8_percent_encode(key, ESCAPED).to_string()
-}
-
-/// The shortest path of a key at the nodes of its owner.
-pub(crate) fn path_of(bucket: &str, key: &str) -> String {
-    format!("{}/{bucket}/{}", if ROUTES.contains(&bucket) { "/-/buckets" } else { "" }, escaped(key))
-}
-
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_schema::keys::path_of;
+
     use super::*;
 
     #[test]

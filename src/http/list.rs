@@ -4,7 +4,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Record, WallTime};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{ListQuery, Order, Which};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 
 use actix_web::mime::Mime;
 use gossip_cdn_protocol::version::MAX_TEXT;
+use gossip_cdn_schema::headers::essence;
 
 use super::errors::Fault;
 
@@ -32,12 +33,6 @@ const SOURCE_CODE: [&str; 24] = [
     "bat", "csh", "dart", "dot", "latex", "man", "mod", "org", "php", "pl", "pm", "pot", "pub", "scm", "sh", "sql", "srt", "t", "tcl",
     "tex", "texi", "tpl", "ts", "vhd",
 ];
-
-/// The type and subtype, in lower case.
-pub(super) fn essence(media_type: &str) -> Cow<'_, str> {
-    let essence = media_type.split(';').next().unwrap_or_default().trim();
-    if essence.bytes().any(|letter| letter.is_ascii_uppercase()) { essence.to_ascii_lowercase().into() } else { essence.into() }
-}
 
 /// The declared media type, or the one of the name's extension.
 pub(crate) fn media_type(declared: Option<&str>, file_name: Option<&str>) -> Result<String, Fault> {

@@ -8,8 +8,8 @@ use actix_web::{HttpResponse, delete, get, post};
 use gossip_cdn_protocol::io::{CallFault, MemberView};
 use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_protocol::{NodeId, WallTime, admission};
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -4,7 +4,7 @@
 //!    continues after it.
 //! 2. Messages are read from the store when the reader wants them, [`PAGE`] at a time. A reader that takes nothing for
 //!    ten seconds is dropped: its last event gives the reason and the cursor to continue with
-//!    ([`gossip_cdn_shell::events`]). If it does not take that event either, its connection is cut like any other
+//!    ([`gossip_cdn_server::events`]). If it does not take that event either, its connection is cut like any other
 //!    ([`super::on_connect`]).
 
 use std::collections::VecDeque;
@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_shell::events::{Event, Next, Source};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::events::{Event, Next, Source};
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::Store;
 use serde::Deserialize;
 use tokio::sync::watch;

@@ -16,19 +16,21 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::history::disk::{Order, Place};
 use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY, Message, MessageId};
 use gossip_cdn_protocol::io::{AdoptFault, Say, Standing};
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Context;
 use super::auth::{Allowance, MayAdmin, MayWrite};
-use super::body::{self, Body as Incoming};
+use super::body;
 use super::errors::{Fault, refuse_upload};
-use super::media::{essence, media_type};
-use super::patience::Patience;
+use super::media::media_type;
 use super::upload::{content_length, content_type};
 use gossip_cdn_protocol::Store as _;
+use gossip_cdn_schema::headers::essence;
+use gossip_cdn_server::body::Body as Incoming;
+use gossip_cdn_server::timeout::Patience;
 use gossip_cdn_store::History;
 
 /// Messages of a page by default.

@@ -5,14 +5,15 @@ use actix_web::web::Data;
 use actix_web::{HttpResponse, get};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::{self, Status};
-use gossip_cdn_shell::map::{Exchange, Map, MemberView, NodeView, Report, rfc3339};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView, Report};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::problem::Problem;
 use tokio::time::Instant;
 
 use super::Context;
 use super::errors::Fault;
-use crate::peers::Peers;
-use crate::peers::reports::Said;
+use gossip_cdn_runtime::peers::Peers;
+use gossip_cdn_runtime::peers::reports::Said;
 
 /// Shows the members with their reports.
 ///

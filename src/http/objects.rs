@@ -7,18 +7,19 @@ use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::io::WriteFault;
 use gossip_cdn_protocol::object::{BadObject, Object, is_kept_header};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 
 use super::Context;
 use super::auth::{MayDelete, MayWrite};
-use super::body::Body;
 use super::described::Described;
 use super::download::{self, DownloadQuery};
 use super::errors::{Fault, refuse_upload};
-use super::keys::{KeyPath, is_folder};
+use super::keys::KeyPath;
 use super::site::{self, FolderQuery};
-use super::stage::Stage;
 use super::upload::{self, UploadQuery};
+use gossip_cdn_schema::keys::is_folder;
+use gossip_cdn_server::body::Body;
+use gossip_cdn_server::content_policy::Stage;
 
 /// The path of these routes in the OpenAPI description.
 pub(super) const KEYED: &str = "/{bucket}/{key}";

@@ -1,8 +1,8 @@
 //! The node's page. It is useful without scripts: it shows the node, a form, the newest blobs, the buckets and
-//! the members. The modules of `src/web` replace it with the live page.
+//! the members. The modules of `web/` replace it with the live page.
 //!
 //! 1. Names and types come from strangers, so all text enters the page through [`Text`].
-//! 2. The page runs only the embedded modules ([`gossip_cdn_shell::page`]), which together have less than 150 KB.
+//! 2. The page runs only the embedded modules ([`gossip_cdn_server::page`]), which together have less than 150 KB.
 //! 3. A client that may not read gets the page without anything of the network in it.
 
 use std::fmt::Display;
@@ -10,18 +10,18 @@ use std::fmt::Display;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get};
 use gossip_cdn_protocol::io::{MemberView, Status};
-use gossip_cdn_shell::assets::Assets;
-use gossip_cdn_shell::page::{Page, Size, Text};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::assets::Assets;
+use gossip_cdn_server::page::{Page, Size, Text};
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{ListQuery, Order};
 
 use super::auth::MayRead;
 use super::described::Described;
 use super::errors::Fault;
-use super::keys::path_of;
 use super::links::origin_of;
 use super::list::describe;
 use super::{Audience, Context};
+use gossip_cdn_schema::keys::path_of;
 
 /// How many blobs the page shows.
 const NEWEST: usize = 20;
@@ -34,7 +34,7 @@ const MEMBERS: usize = 50;
 const SCRIPT: &str = "node.js";
 
 /// The files of the page.
-pub(super) const ASSETS: Assets = Assets(gossip_cdn_shell::assets!("../web":
+pub(super) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "buckets.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js"
     "marks.js" "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "share.js" "spread.js" "texts.js"
     "uploads.js" "placement.js"));

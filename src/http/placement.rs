@@ -5,7 +5,7 @@ use actix_web::{HttpResponse, get, post};
 use gossip_cdn_protocol::placement::layout::{LayoutChange, PlacementStatus};
 use gossip_cdn_protocol::placement::{Site, suffice};
 use gossip_cdn_protocol::{Node, Store as _};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::Store;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -3,8 +3,8 @@
 use actix_web::web::Data;
 use actix_web::{HttpResponse, post};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::ScrubState;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -21,8 +21,9 @@ pub(super) use self::zip::Zips;
 use super::Context;
 use super::download::{self, DownloadQuery, is_set};
 use super::errors::Fault;
-use super::keys::{KeyPath, base_name, is_folder};
-use super::stage::Stage;
+use super::keys::KeyPath;
+use gossip_cdn_schema::keys::{base_name, is_folder};
+use gossip_cdn_server::content_policy::Stage;
 
 /// The query of a folder.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

@@ -8,16 +8,17 @@ use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerEntry, MAX_NAME, Pa
 use gossip_cdn_protocol::grant::{Grant, GrantId, Invalid, Share};
 use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::{BlobId, NodeId, WallTime};
-use gossip_cdn_shell::clock;
-use gossip_cdn_shell::map::rfc3339;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::clock;
+use gossip_cdn_server::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::auth::{MayAdmin, MayRead, grant_of, is_public_object, may_share};
 use super::errors::Fault;
-use super::links::{link, origin_of};
+use super::links::origin_of;
 use super::{Audience, Context};
+use gossip_cdn_schema::links::link;
 
 /// A day, in seconds.
 const DAY: u64 = 24 * 3600;

@@ -19,15 +19,17 @@ use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, VersionId, wire};
 use serde::Deserialize;
 
 use super::auth::{Allowance, MayWrite};
-use super::body::Body;
 use super::described::Described;
 use super::disposition::clean_name;
 use super::errors::{Fault, refuse_upload};
-use super::keys::base_name;
-use super::links::{link, link_of, origin_of};
-use super::media::{BYTES, TypeDetector, bad_media_type, essence};
+use super::links::origin_of;
+use super::media::{BYTES, TypeDetector, bad_media_type};
 use super::{Context, accept, body, conditional, digests, page};
 use crate::blobs::{Arrived, Condition, Copies};
+use gossip_cdn_schema::headers::essence;
+use gossip_cdn_schema::keys::base_name;
+use gossip_cdn_schema::links::{link, link_of};
+use gossip_cdn_server::body::Body;
 
 /// The path of [`put_named`].
 pub(super) const NAMED: &str = "/{file_name}";
@@ -281,7 +283,7 @@ async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, bod
 
     let mut body = if expected.is_empty() { body } else { body.digested() };
     let arrived = files(context, Multipart::new(headers, body.clone()), &mut allowance).await?;
-    body.finish(patience).await?;
+    body::finish(&mut body, patience).await?;
     if body.digest().is_some_and(|found| !expected.is_met_by(found)) {
         return Err(Fault::Digest);
     }
@@ -367,7 +369,7 @@ async fn answer(request: &HttpRequest, context: &Context, written: &[Written], q
         let location = if written.blob.is_of_key() { link_of(written) } else { link(&origin, written.blob, None) };
         answer.insert_header((header::LOCATION, location)).insert_header(("Version", written.version.to_string()));
         if let Some(payload) = &written.payload {
-            answer.insert_header((header::ETAG, conditional::entity_tag(&payload.hash)));
+            answer.insert_header((header::ETAG, gossip_cdn_schema::headers::entity_tag(&payload.hash)));
         }
     }
     let describe = |written: &Written| {

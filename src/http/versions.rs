@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::{BlobId, Record, Version, WallTime};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Context;
 use super::auth::is_foreign_object;
-use super::conditional::entity_tag;
 use super::described::written;
 use super::errors::Fault;
-use super::links::{link_of, origin_of};
+use super::links::origin_of;
+use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_schema::links::link_of;
 
 /// The live versions of a blob.
 #[derive(Debug, Serialize, ToSchema)]

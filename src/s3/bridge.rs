@@ -12,8 +12,8 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use gossip_cdn_shell::problem::Problem;
-use gossip_cdn_shell::request;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
@@ -23,8 +23,8 @@ use super::errors::{Failure, failure};
 use super::frames::Reframer;
 use super::{Call, Door, screening};
 use crate::http::Context;
-use crate::http::body::{Body, GivenUp};
-use crate::http::stage::Stage;
+use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::content_policy::Stage;
 
 /// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
 const MAX_XML: usize = 4 << 20;

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::object::TAG;
-use gossip_cdn_shell::tasks::Tasks;
+use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::{S3Request, S3Response, dto};

@@ -16,8 +16,8 @@ use gossip_cdn_protocol::{NodeId, WallTime};
 use super::Call;
 use super::errors::{Failure, failure};
 use super::multipart::UploadId;
-use crate::gossip;
-use crate::peers::Peers;
+use gossip_cdn_runtime::gossip;
+use gossip_cdn_runtime::peers::Peers;
 
 /// How long the other node may take for a request. It may have to join many gigabytes.
 const PATIENCE: Duration = Duration::from_hours(1);

@@ -2,8 +2,8 @@
 
 use actix_web::ResponseError as _;
 use gossip_cdn_protocol::object::BadObject;
-use gossip_cdn_shell::problem::Problem;
-use gossip_cdn_shell::request;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request;
 use http1::StatusCode;
 use s3s::{S3Error, S3ErrorCode};
 

@@ -17,7 +17,7 @@ use super::errors::{Failure, failure};
 use super::read::Found;
 use super::write::{chunks, described, noted_tag};
 use super::{Answer, Call, list, seconds, timestamp};
-use crate::clock;
+use gossip_cdn_server::clock;
 
 /// The highest number of a part, as in S3.
 pub(super) const MAX_PARTS: u16 = 10_000;

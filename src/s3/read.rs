@@ -16,8 +16,8 @@ use super::conditions::is_modified;
 use super::errors::{Failure, failure};
 use super::{Answer, Call, layout, list, seconds, timestamp};
 use crate::blobs::Opened;
+use crate::http::download;
 use crate::http::errors::Fault;
-use crate::http::{conditional, download};
 
 /// S3's name for the one version of an object in a bucket without versioning.
 pub(super) const NO_VERSION: &str = "null";
@@ -25,7 +25,7 @@ pub(super) const NO_VERSION: &str = "null";
 /// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose hyphen tells clients
 /// that it is no MD5.
 pub(super) fn tag(noted: Option<String>, hash: &ContentHash) -> dto::ETag {
-    dto::ETag::Strong(noted.unwrap_or_else(|| conditional::entity_tag(hash).trim_matches('"').to_owned()))
+    dto::ETag::Strong(noted.unwrap_or_else(|| gossip_cdn_schema::headers::entity_tag(hash).trim_matches('"').to_owned()))
 }
 
 pub(super) fn tag_of(payload: &Payload) -> dto::ETag {

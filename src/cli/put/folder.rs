@@ -17,7 +17,7 @@ use crate::cli::bucket::{self, KeyRef};
 use crate::cli::client::Client;
 use crate::cli::fault::{CommandFault, Tally};
 use crate::cli::screen::{Screen, entries, printable, text_of};
-use crate::http::keys::escaped;
+use gossip_cdn_schema::keys::escaped;
 
 /// The size and the BLAKE3 of the files that a bucket has already, by their paths in the folder.
 type Present = BTreeMap<String, (u64, String)>;

@@ -16,8 +16,8 @@ use gossip_cdn_protocol::{BlobId, NodeId, PublicKey};
 use prometheus_client::metrics::counter::Counter;
 
 use super::{Denial, Pass, Signer};
-use crate::driver::Stopped;
 use crate::http::{Context, Settings};
+use gossip_cdn_runtime::driver::Stopped;
 
 /// Most signatures that a node remembers: about a megabyte. It then begins anew.
 const MAX_REMEMBERED: usize = 16_384;

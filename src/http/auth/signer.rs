@@ -11,8 +11,8 @@ use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_protocol::grant::Invalid;
 
 use super::Pass;
-use crate::driver::Stopped;
 use crate::http::Context;
+use gossip_cdn_runtime::driver::Stopped;
 
 /// The access key that every node knows.
 pub const ACCESS_KEY: &str = "gossip";

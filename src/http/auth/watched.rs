@@ -2,10 +2,10 @@
 
 use actix_web::HttpRequest;
 use gossip_cdn_protocol::grant::Grant;
-use gossip_cdn_shell::events::{Next, Source};
+use gossip_cdn_server::events::{Next, Source};
 
-use crate::driver::Handle;
 use crate::http::Context;
+use gossip_cdn_runtime::driver::Handle;
 
 /// A source that gives an event only while the reader's grant holds.
 pub(in crate::http) struct Watched<S> {

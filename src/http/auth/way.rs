@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use actix_web::HttpRequest;
 use actix_web::http::header::{self, HeaderName};
-use gossip_cdn_shell::stream::Stream;
+use gossip_cdn_server::stream::Stream;
 
 use crate::http::Context;
 use crate::http::links::Encrypted;

@@ -6,13 +6,13 @@
 use actix_web::http::Method;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_shell::guard;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::guard;
+use gossip_cdn_server::problem::Problem;
 
 use crate::http::errors::Fault;
 use crate::http::keys::KeyPath;
-use crate::http::stage::Stage;
 use crate::http::{Context, auth, download, page};
+use gossip_cdn_server::content_policy::Stage;
 
 /// A request to the name of a bucket.
 pub struct Site<'request> {

@@ -1,14 +1,15 @@
 //! The list of a folder in HTML. Its links are relative, so it is the same under every path and name of its bucket.
 
 use actix_web::HttpResponse;
-use gossip_cdn_shell::page::{Page, Size, Text};
+use gossip_cdn_server::page::{Page, Size, Text};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
 use crate::http::Context;
 use crate::http::described::written;
 use crate::http::errors::Fault;
-use crate::http::keys::{KeyPath, escaped};
+use crate::http::keys::KeyPath;
 use crate::http::page::ASSETS;
+use gossip_cdn_schema::keys::escaped;
 
 /// Most entries of one page.
 const LIMIT: usize = 1000;

@@ -14,7 +14,7 @@ use actix_web::http::{Method, header};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use rawzip::ZipArchiveWriter;
 use rawzip::time::UtcDateTime;
@@ -22,8 +22,9 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::http::disposition::content_disposition;
 use crate::http::errors::Fault;
-use crate::http::keys::{KeyPath, base_name, is_folder};
+use crate::http::keys::KeyPath;
 use crate::http::{Context, download};
+use gossip_cdn_schema::keys::{base_name, is_folder};
 
 /// Most files of one archive.
 const MAX_FILES: usize = 10_000;

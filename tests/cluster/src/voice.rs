@@ -9,7 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
 use gossip_cdn_protocol::{NodeId, PublicKey};
-use gossip_cdn_shell::tls::OwnKey;
+use gossip_cdn_server::tls::OwnKey;
 use rustls::pki_types::ServerName;
 use tokio::io::copy_bidirectional;
 use tokio_rustls::{TlsAcceptor, TlsConnector};

@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(900);
 /// The numbers of the blobs that are written after the stock begin here.
 const LATER: u64 = 1 << 32;
 /// The usual log without the line for each request.
-const WITHOUT_REQUESTS: &str = "info,gossip_cdn_shell::request=warn";
+const WITHOUT_REQUESTS: &str = "info,gossip_cdn_server::request=warn";
 
 #[derive(Debug, Args)]
 pub(crate) struct Size {

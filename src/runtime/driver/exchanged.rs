@@ -5,10 +5,11 @@
 //! 2. Only the latest [`MOST`] are remembered, whatever sender ids the requests claim.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Most exchanges remembered: enough for two minutes, if each second this node starts one and answers one.
@@ -23,7 +24,7 @@ pub(super) struct Exchanged(Arc<Mutex<BTreeMap<(NodeId, NodeId), Instant>>>);
 impl Exchanged {
     /// Notes that `from` called `to`.
     pub(super) fn note(&self, from: NodeId, to: NodeId) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.insert((from, to), Instant::now());
         while known.len() > MOST {
             let Some(oldest) = known.iter().min_by_key(|(_, at)| **at).map(|(pair, _)| *pair) else { return };
@@ -33,7 +34,7 @@ impl Exchanged {
 
     /// The exchanges of the last minute.
     pub(super) fn shown(&self) -> Vec<(NodeId, NodeId, Instant)> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         known.iter().filter(|(_, at)| at.elapsed() < SHOWN).map(|((from, to), at)| (*from, *to, *at)).collect()
     }
 }

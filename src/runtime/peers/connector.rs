@@ -10,8 +10,8 @@ use actix_service::{Service, fn_service};
 use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection};
 use awc::http::Uri;
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_shell::stream::Stream;
-use gossip_cdn_shell::tls::{self, OwnKey};
+use gossip_cdn_server::stream::Stream;
+use gossip_cdn_server::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 

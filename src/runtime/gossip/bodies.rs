@@ -9,13 +9,14 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use actix_web::error::PayloadError;
 use actix_web::web::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::wire::{BULK_CALL, MAX_BODY};
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -90,8 +91,8 @@ impl Bodies {
         spawn_blocking(move || read(&json)).await.map_err(Problem::internal)
     }
 
-    fn taken(&self) -> std::sync::MutexGuard<'_, BTreeMap<Option<IpAddr>, usize>> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    fn taken(&self) -> MutexGuard<'_, BTreeMap<Option<IpAddr>, usize>> {
+        self.taken.lock()
     }
 }
 

@@ -43,9 +43,9 @@ use self::core::{Core, Errand, Message};
 pub use self::handle::{Handle, Inbox, Stopped, channel};
 use self::mending::{Backoff, mend};
 use self::registrations::Registrations;
-use crate::clock::{self, Clock};
 use crate::peers::lan::RunningLan;
 use crate::peers::{Peers, Transfers};
+use gossip_cdn_server::clock::{self, Clock};
 
 /// Most inputs of one kind that the core handles in a row before its persists go to the writer.
 const MAX_AT_ONCE: usize = 64;
@@ -283,7 +283,7 @@ mod tests {
 
     use super::*;
     use crate::fixture;
-    use gossip_cdn_shell::tls::OwnKey;
+    use gossip_cdn_server::tls::OwnKey;
     use gossip_cdn_store::Writer;
 
     /// A driver that does not run yet.

@@ -8,7 +8,6 @@
 //! 3. Reports of nodes that are no longer members are dropped.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,7 +15,8 @@ use gossip_cdn_protocol::io::{MemberView, Target};
 use gossip_cdn_protocol::summary::Root;
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{MemberState, NodeId};
-use gossip_cdn_shell::map::Report;
+use gossip_cdn_schema::map::Report;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -83,9 +83,9 @@ impl Reports {
         due.into_iter().map(|view| (view.member.id, view.member.target())).collect()
     }
 
-    fn heard(&self) -> std::sync::MutexGuard<'_, Heard> {
+    fn heard(&self) -> MutexGuard<'_, Heard> {
         // A panic in between can leave an older report, but breaks no invariant.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,14 +1,13 @@
-//! How long this node waits for a client.
+//! Timeouts for slow clients: an idle timeout combined with a minimum data rate.
 //!
-//! 1. A client may keep this node waiting for [`Patience::idle`] in all. Each byte gives back the time that it may take
-//!    at [`Patience::rate`]. So a client that sends nothing is given up after `idle`. One that is
-//!    too slow is given up when its delay behind `rate` adds up to `idle`. One that is faster than `rate` and never
-//!    pauses for `idle` is never given up, however much it sends.
-//! 2. Only waiting counts: a client does not lose patience because a disk of this node is slow.
+//! 1. A client starts with a budget of [`Patience::idle`]. Waiting for it uses the budget up, and each byte that
+//!    arrives gives back the time that it may take at [`Patience::rate`]. So a silent client times out after `idle`,
+//!    and a slow one when it has fallen `idle` behind the rate. A client that keeps the rate never times out.
+//! 2. Only waiting for the client counts. A slow disk at this node does not use up the budget.
 //!
 //! Kestrel's `MinRequestBodyDataRate` and the `MinRate` of Apache's mod_reqtimeout do the same. actix-web has no
-//! timeout for bodies: without this limit, a client that sends a byte now and then holds a connection and an upload's
-//! permit for as long as it likes.
+//! timeout for bodies: without this limit, a client that sends a byte now and then (Slowloris) holds a connection and
+//! an upload slot for as long as it likes.
 
 use std::fmt;
 use std::future::Future;
@@ -22,12 +21,12 @@ pub const CLIENT_IDLE: Duration = Duration::from_secs(30);
 /// second generation sends some thousands.
 pub const CLIENT_RATE: u64 = 240;
 
-/// How much patience there is with a client.
+/// How long to wait for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Patience {
     /// The longest wait for a byte.
     pub idle: Duration,
-    /// Bytes a second below which patience runs out; with 0, one byte in `idle` is enough.
+    /// The minimum average rate in bytes a second; with 0, one byte in `idle` is enough.
     pub rate: u64,
 }
 
@@ -47,22 +46,22 @@ impl fmt::Display for Patience {
 
 impl Patience {
     /// Starts to wait for a client.
-    pub(super) fn begin(self) -> Left {
+    pub(crate) fn begin(self) -> Left {
         Left { of: self, left: self.idle }
     }
 }
 
-/// The patience that is left with one client.
+/// How much longer one client may keep the node waiting.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Left {
+pub(crate) struct Left {
     of: Patience,
     /// At most `of.idle`.
     left: Duration,
 }
 
 impl Left {
-    /// Waits for something from a client, and counts its bytes; `None` if the patience runs out first.
-    pub(super) async fn wait<F: Future>(&mut self, gift: F, bytes: impl FnOnce(&F::Output) -> usize) -> Option<F::Output> {
+    /// Waits for something from a client, and counts its bytes; `None` if the client times out first.
+    pub(crate) async fn wait<F: Future>(&mut self, gift: F, bytes: impl FnOnce(&F::Output) -> usize) -> Option<F::Output> {
         let begin = Instant::now();
         let gift = timeout(self.left, gift).await.ok()?;
         self.left = self.left.saturating_sub(begin.elapsed());

@@ -14,7 +14,7 @@ use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault, VersionId};
-use gossip_cdn_shell::events::Feed;
+use gossip_cdn_server::events::Feed;
 use gossip_cdn_store::{History, Life, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 

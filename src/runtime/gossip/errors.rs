@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::io::Refusal;
 use gossip_cdn_protocol::wire::VERSION;
-use gossip_cdn_shell::problem::Problem;
+use gossip_cdn_server::problem::Problem;
 
 /// Asks a peer to come back, because a limit is reached, which `why` names.
 pub(super) fn busy(why: &str) -> Problem {

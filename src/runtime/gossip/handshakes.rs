@@ -5,9 +5,9 @@
 //! 2. An address from which a member has called has no limit. So a stranger cannot lock out the members behind the same
 //!    router or proxy.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl Handshakes {
     }
 
     fn callers(&self) -> MutexGuard<'_, Callers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -31,8 +31,8 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::admission::Invitation;
 use gossip_cdn_protocol::io::{CallFault, Target};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, MAX_BODY, Request, SMALL_CALL, VERSION};
-use gossip_cdn_shell::problem;
-use gossip_cdn_shell::tls::OwnKey;
+use gossip_cdn_server::problem;
+use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::{Identity, Store};
 use serde::{Deserialize, Serialize};
 
@@ -252,7 +252,7 @@ mod tests {
     use actix_web::{App, HttpRequest, HttpResponse, web};
     use gossip_cdn_protocol::ContentHash;
     use gossip_cdn_protocol::wire::{Holds, MembersRequest, VERSION};
-    use gossip_cdn_shell::serve;
+    use gossip_cdn_server::serve;
 
     use super::*;
 

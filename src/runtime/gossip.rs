@@ -18,7 +18,7 @@ mod handshakes;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use actix_web::dev::{Extensions, RequestHead};
 use actix_web::error::PayloadError;
@@ -31,11 +31,12 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, VERSION};
-use gossip_cdn_shell::problem::Problem;
-use gossip_cdn_shell::stream::Stream as Connection;
-use gossip_cdn_shell::tasks::Tasks;
-use gossip_cdn_shell::tls;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::stream::Stream as Connection;
+use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_server::tls;
 use gossip_cdn_store::{PayloadReader, Store};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -108,14 +109,14 @@ pub struct Strangers {
 impl Strangers {
     fn count(&self, request: &RequestHead, kind: Misbehaviour) {
         let address = request.peer_addr.map(|address| address.ip());
-        let mut refused = self.refused.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         let room = refused.len() < MAX_STRANGERS || refused.contains_key(&(address, kind));
         *refused.entry((address.filter(|_| room), kind)).or_default() += 1;
     }
 
     /// How often each address was refused, and why. `None` stands for all addresses beyond the limit.
     pub fn refused(&self) -> BTreeMap<(Option<IpAddr>, Misbehaviour), u64> {
-        self.refused.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.refused.lock().clone()
     }
 }
 

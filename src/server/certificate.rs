@@ -3,9 +3,10 @@
 //! A renewed certificate is used from the next connection on. If the new files cannot be used, the server keeps the old
 //! certificate and says so in the log.
 
+use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::ServerConfig;
@@ -42,7 +43,7 @@ impl Certificate {
 
     /// How to answer a client now.
     pub fn config(&self) -> Arc<ServerConfig> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let changed = changed(&self.chain, &self.key);
         if changed != current.changed {
             // Remember the times of files that cannot be used too, so that they are read and reported once.

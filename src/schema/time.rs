@@ -1,7 +1,9 @@
-//! Times as people write them.
+//! Durations as people write them, and timestamps as the APIs write them.
 
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
+
+use gossip_cdn_protocol::WallTime;
 
 /// A duration, written `30d`, `12h` or `0`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,14 +16,27 @@ impl FromStr for Span {
         if text == "0" {
             return Ok(Self(Duration::ZERO));
         }
-        let bad = |_| format!("{text:?} is not a time: write a whole number with s, m, h or d, such as 30d, or 0");
+        let bad = |_| format!("{text:?} is not a duration: write a whole number with s, m, h or d, such as 30d, or 0");
         humantime::parse_duration(text).map(Self).map_err(bad)
     }
+}
+
+/// A time in RFC 3339, in UTC.
+pub fn rfc3339(wall: WallTime) -> String {
+    // The format ends with the year 9999, and so does humantime.
+    let end = 253_402_300_799_999;
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall.0.min(end))).to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_time_can_be_written() {
+        assert_eq!(rfc3339(WallTime(0)), "1970-01-01T00:00:00.000Z");
+        assert_eq!(rfc3339(WallTime(u64::MAX)), "9999-12-31T23:59:59.999Z");
+    }
 
     #[test]
     fn times_are_read_as_people_write_them() {

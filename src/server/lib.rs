@@ -1,4 +1,4 @@
-//! What the node and the bootstrap node share: errors, logs, listening, stopping, and service routes.
+//! The HTTP server that the node and the bootstrap node share: listening, TLS, request bodies, errors, logs and shutdown.
 //!
 //! | module | contents |
 //! |---|---|
@@ -6,14 +6,15 @@
 //! | [`request`] | request ids, the line in the log, `HEAD` for routes that know only `GET` |
 //! | [`guard`] | which hosts and origins may call us from a browser |
 //! | [`admin_token`] | the credential in a node's data folder |
-//! | [`service`] | `/healthz`, `/readyz`, `/openapi.json` |
+//! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
 //! | [`page`], [`assets`] | the frame of a page, what it may do, and its files |
 //! | [`events`] | live changes, as server-sent events |
 //! | [`exposition`] | metrics, in the text format that the client asks for |
 //! | [`serve`], [`stream`] | listening, and the HTTP server; its connections, plain or by TLS |
 //! | [`tls`], [`certificate`] | the keys with which nodes know each other; the certificate for browsers |
 //! | [`tasks`] | work that must finish even if its request does not |
-//! | [`map`] | the map of a network, in the form that both serve |
+//! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
+//! | [`content_policy`] | what a browser may do with a stored file |
 //! | [`clock`] | the only reader of the operating system's time and entropy |
 //! | [`logging`], [`signals`] | the log on stderr; SIGINT, SIGTERM and SIGHUP |
 //!
@@ -23,7 +24,7 @@
 //!
 //! ```
 //! use actix_web::{App, middleware::from_fn, web};
-//! use gossip_cdn_shell::{guard, problem, request};
+//! use gossip_cdn_server::{guard, problem, request};
 //!
 //! let app = App::new()
 //!     .app_data(web::Data::new(guard::Guards::default()))
@@ -35,23 +36,25 @@
 //! # drop(app);
 //! ```
 //!
-//! The shell does not know blobs and messages, and of members it knows only what the map shows.
+//! This crate knows nothing about blobs, buckets and messages.
 
 pub mod admin_token;
 pub mod assets;
+pub mod body;
 pub mod certificate;
 pub mod clock;
+pub mod content_policy;
+pub mod endpoints;
 pub mod events;
 pub mod exposition;
 pub mod guard;
 pub mod logging;
-pub mod map;
 pub mod page;
 pub mod problem;
 pub mod request;
 pub mod serve;
-pub mod service;
 pub mod signals;
 pub mod stream;
 pub mod tasks;
+pub mod timeout;
 pub mod tls;

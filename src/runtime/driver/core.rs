@@ -17,7 +17,7 @@ use super::changes::Changes;
 use super::event_log::EventLog;
 use super::handle::Settling;
 use super::persists::{Persists, Writing};
-use crate::clock::Clock;
+use gossip_cdn_server::clock::Clock;
 
 /// How long the driver sleeps at most while the core has no deadline.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@
 use gossip_cdn_protocol::io::{Event, Fetch, FetchFault};
 use gossip_cdn_protocol::wire::Request;
 use gossip_cdn_protocol::{BlobId, ContentHash, MemberState, NodeId, Persist, VersionId};
-use gossip_cdn_shell::events::Feed;
+use gossip_cdn_server::events::Feed;
 
 use super::exchanged::Exchanged;
 

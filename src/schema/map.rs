@@ -1,11 +1,11 @@
 //! The map of a network, in JSON. A node and a bootstrap node answer `GET /network` in the same form.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use gossip_cdn_protocol::{Member, NodeId, WallTime};
 use serde::Serialize;
 use utoipa::ToSchema;
 use uuid::Uuid;
+
+use crate::time::rfc3339;
 
 /// The map of the network.
 #[derive(Debug, Serialize, ToSchema)]
@@ -100,23 +100,5 @@ impl Exchange {
     /// An exchange that was noted at that time.
     pub fn new(from: NodeId, to: NodeId, last_seen: WallTime) -> Self {
         Self { from: from.to_string(), to: to.to_string(), last_seen: rfc3339(last_seen) }
-    }
-}
-
-/// A time in RFC 3339, in UTC.
-pub fn rfc3339(wall: WallTime) -> String {
-    // The format ends with the year 9999, and so does humantime.
-    let end = 253_402_300_799_999;
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall.0.min(end))).to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn any_time_can_be_written() {
-        assert_eq!(rfc3339(WallTime(0)), "1970-01-01T00:00:00.000Z");
-        assert_eq!(rfc3339(WallTime(u64::MAX)), "9999-12-31T23:59:59.999Z");
     }
 }

@@ -1,0 +1,15 @@
+//! Runs the protocol core, and connects it to the store and to other nodes.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`driver`] | the event loop: passes inputs to the core and performs its outputs |
+//! | [`peers`] | outgoing calls to other nodes, payload transfers, heartbeats on the local network |
+//! | [`gossip`] | incoming calls from other nodes: the routes under `/gossip/` |
+//!
+//! Control messages go through the core. Payload bytes go directly between the network and the store.
+
+pub mod driver;
+#[cfg(test)]
+mod fixture;
+pub mod gossip;
+pub mod peers;

@@ -1,0 +1,21 @@
+//! The values of `ETag` and `Content-Type`.
+
+use std::borrow::Cow;
+
+use gossip_cdn_protocol::ContentHash;
+
+/// The entity tag of a payload.
+pub fn entity_tag(hash: &ContentHash) -> String {
+    let mut tag = String::with_capacity(38);
+    tag.push_str("\"b3-");
+    let digit = |nibble: u8| char::from_digit(u32::from(nibble), 16);
+    tag.extend(hash.0.iter().take(16).flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).flatten());
+    tag.push('"');
+    tag
+}
+
+/// The type and subtype of a media type, in lowercase and without parameters.
+pub fn essence(media_type: &str) -> Cow<'_, str> {
+    let essence = media_type.split(';').next().unwrap_or_default().trim();
+    if essence.bytes().any(|letter| letter.is_ascii_uppercase()) { essence.to_ascii_lowercase().into() } else { essence.into() }
+}

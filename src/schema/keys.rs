@@ -1,0 +1,68 @@
+//! The URL paths of keys.
+//!
+//! | path | bucket |
+//! |---|---|
+//! | `/BUCKET/KEY` | one of this node's owner, unless a route has its name |
+//! | `/-/buckets/BUCKET/KEY` | any one of this node's owner |
+//! | `/~OWNER/BUCKET/KEY` | one of that owner |
+
+use gossip_cdn_protocol::object::is_bucket_name;
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+
+use crate::links::SEGMENT;
+
+/// The first segments of routes. This list does not grow, because new routes begin with `/-/`.
+const ROUTES: [&str; 17] = [
+    "blobs",
+    "events",
+    "gossip",
+    "healthz",
+    "invitations",
+    "key",
+    "members",
+    "messages",
+    "metrics",
+    "network",
+    "openapi.json",
+    "owners",
+    "readyz",
+    "scrub",
+    "shares",
+    "status",
+    "tokens",
+];
+/// The characters of a key that a path escapes.
+const ESCAPED: &AsciiSet = &SEGMENT.remove(b'/');
+
+/// Splits a path into the owner's name, the bucket and the percent-encoded key; `None` if it leads into no bucket.
+pub fn split(path: &str) -> Option<(Option<&str>, &str, &str)> {
+    if let Some(rest) = path.strip_prefix("/-/buckets/") {
+        return rest.split_once('/').map(|(bucket, key)| (None, bucket, key));
+    }
+    let (owner, rest) = match ["/~", "/%7E", "/%7e"].iter().find_map(|tilde| path.strip_prefix(tilde)) {
+        Some(rest) => rest.split_once('/').map(|(owner, rest)| (Some(owner), rest))?,
+        None => (None, path.strip_prefix('/')?),
+    };
+    let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+    ((owner.is_some() || !ROUTES.contains(&bucket)) && is_bucket_name(bucket)).then_some((owner, bucket, key))
+}
+
+/// Whether a key is that of a folder.
+pub fn is_folder(key: &str) -> bool {
+    key.is_empty() || key.ends_with('/')
+}
+
+/// The last segment of a key.
+pub fn base_name(key: &str) -> &str {
+    key.rsplit('/').next().unwrap_or(key)
+}
+
+/// Percent-encodes a key for a path.
+pub fn escaped(key: &str) -> String {
+    utf8_percent_encode(key, ESCAPED).to_string()
+}
+
+/// The shortest path of a key at the nodes of its owner.
+pub fn path_of(bucket: &str, key: &str) -> String {
+    format!("{}/{bucket}/{}", if ROUTES.contains(&bucket) { "/-/buckets" } else { "" }, escaped(key))
+}

@@ -1,0 +1,10 @@
+//! What the APIs and their clients share: JSON bodies, URL paths, and the notation of sizes and times.
+//!
+//! This crate does no I/O and depends on no HTTP framework, so a client can use it without building a node.
+
+pub mod headers;
+pub mod keys;
+pub mod links;
+pub mod map;
+pub mod size;
+pub mod time;

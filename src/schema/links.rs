@@ -1,0 +1,65 @@
+//! The URL paths of blobs.
+//!
+//! A printed link ends in the file's name, because many programs look at the end of a link. The link without the name
+//! always works too, and `Location` has that one.
+
+use gossip_cdn_protocol::ids::BadName;
+use gossip_cdn_protocol::{BlobId, Payload};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::keys;
+
+/// What a blob has besides its payload. No link ends in such a name.
+const BESIDE: [&str; 3] = ["holders", "qr", "versions"];
+/// The characters that stand unescaped in a segment of a path (RFC 3986 section 2.3).
+pub const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The link of a blob, with the name of its file if it has one.
+pub fn link(origin: &str, blob: BlobId, file_name: Option<&str>) -> String {
+    match file_name.filter(|name| !BESIDE.contains(name)) {
+        Some(name) => format!("{origin}/blobs/{blob}/{}", utf8_percent_encode(name, SEGMENT)),
+        None => format!("{origin}/blobs/{blob}"),
+    }
+}
+
+/// The link of a version: by its key if it has one, which must be of this node's owner.
+pub fn link_of(origin: &str, blob: BlobId, payload: Option<&Payload>) -> String {
+    match payload.and_then(|payload| payload.object.as_ref()).filter(|object| !keys::is_folder(&object.key)) {
+        Some(object) => format!("{origin}{}", keys::path_of(&object.bucket, &object.key)),
+        None => link(origin, blob, payload.and_then(|payload| payload.file_name.as_deref())),
+    }
+}
+
+/// The GUID in a path below `/blobs/`. The access check and the routes both use this result, so they cannot disagree.
+pub fn blob_in(path: &str) -> Result<Option<BlobId>, BadName> {
+    let id = path.strip_prefix("/blobs/").and_then(|rest| rest.split('/').next());
+    id.filter(|id| !id.is_empty()).map(str::parse).transpose()
+}
+
+/// Whether a path is that of a payload, with or without a name.
+pub fn is_payload(path: &str) -> bool {
+    let Some(rest) = path.strip_prefix("/blobs/") else { return false };
+    rest.split_once('/').is_none_or(|(_, name)| !name.is_empty() && !BESIDE.contains(&name))
+}
+
+/// Whether the link of a blob opens this path of it. It opens all but the list of holders, which names members.
+pub fn is_opened_by_link(path: &str) -> bool {
+    path.splitn(4, '/').nth(3) != Some("holders")
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_link_ends_in_the_name_of_the_file() {
+        let blob = BlobId(Uuid::from_u128(1));
+        let end = |name| link("http://a", blob, name).split_off("http://a/blobs/".len() + 36);
+        assert_eq!(end(Some("a b/ä.txt")), "/a%20b%2F%C3%A4.txt");
+        assert_eq!((end(None), end(Some("versions"))), (String::new(), String::new()));
+        assert!(is_payload("/blobs/x") && is_payload("/blobs/x/a.txt"));
+        assert!(!is_payload("/blobs/x/") && !is_payload("/blobs/x/qr") && !is_payload("/blobs"));
+    }
+}

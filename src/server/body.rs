@@ -1,0 +1,88 @@
+//! Request bodies: streamed with a timeout, and never held in memory as a whole.
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context as Waking, Poll};
+
+use actix_web::error::PayloadError;
+use actix_web::web::{Bytes, Payload};
+use futures_util::{Stream, StreamExt as _, stream};
+use gossip_cdn_protocol::Sha256Digest;
+use sha2::{Digest as _, Sha256};
+
+use crate::timeout::{Left, Patience};
+
+type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, PayloadError>>>>;
+
+/// A request's body, shared between the form parser and the code that reads what the parser leaves.
+#[derive(Clone)]
+pub struct Body(Rc<RefCell<Inner>>);
+
+struct Inner {
+    chunks: Chunks,
+    /// The digest of everything read, if somebody needs it.
+    digest: Option<Sha256>,
+}
+
+/// The next chunk of a body, or its end; `None` if neither comes before the timeout.
+async fn next<P>(payload: &mut P, left: &mut Left) -> Option<Option<Result<Bytes, PayloadError>>>
+where
+    P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
+{
+    left.wait(payload.next(), |chunk| chunk.as_ref().and_then(|chunk| chunk.as_ref().ok()).map_or(0, Bytes::len)).await
+}
+
+impl Body {
+    /// Reads `payload` until it ends or the client times out.
+    pub fn new(payload: Payload, patience: Patience) -> Self {
+        let chunks = stream::unfold((payload, patience.begin()), |(mut payload, mut left)| async move {
+            let chunk = match next(&mut payload, &mut left).await {
+                Some(chunk) => chunk?,
+                None => Err(PayloadError::Io(io::ErrorKind::TimedOut.into())),
+            };
+            Some((chunk, (payload, left)))
+        });
+        // The form parser polls again after the end.
+        Self(Rc::new(RefCell::new(Inner { chunks: Box::pin(chunks.fuse()), digest: None })))
+    }
+
+    /// Digests everything that is read from now on.
+    pub fn digested(self) -> Self {
+        self.0.borrow_mut().digest = Some(Sha256::new());
+        self
+    }
+
+    /// The digest of everything that was read.
+    pub fn digest(&self) -> Option<Sha256Digest> {
+        self.0.borrow_mut().digest.take().map(|digest| Sha256Digest(digest.finalize().into()))
+    }
+}
+
+impl Stream for Body {
+    type Item = Result<Bytes, PayloadError>;
+
+    fn poll_next(self: Pin<&mut Self>, waking: &mut Waking<'_>) -> Poll<Option<Self::Item>> {
+        let mut inner = self.0.borrow_mut();
+        let next = inner.chunks.as_mut().poll_next(waking);
+        if let (Poll::Ready(Some(Ok(chunk))), Some(digest)) = (&next, inner.digest.as_mut()) {
+            digest.update(chunk);
+        }
+        next
+    }
+}
+
+/// Keeps the body of a refused upload until its connection is closed.
+///
+/// If a chunked body is dropped in the middle, the server drains it for as long as its sender likes, which may be for
+/// ever. If the body is kept, the server closes the connection after the answer.
+#[derive(Default)]
+pub struct GivenUp(RefCell<Option<Body>>);
+
+impl GivenUp {
+    /// Keeps `body`.
+    pub fn hold(&self, body: Body) {
+        self.0.replace(Some(body));
+    }
+}

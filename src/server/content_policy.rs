@@ -1,0 +1,40 @@
+//! The Content Security Policy of stored files, which prevents cross-site scripting through uploads.
+//!
+//! A script on the node's origin could read the token of the web UI and use the API. So uploaded scripts run only on
+//! the dedicated host name of their bucket.
+
+use actix_web::http::header::HeaderValue;
+use gossip_cdn_schema::headers::essence;
+
+/// No script, no plug-in, no request: only what a browser needs to show an image, a sound or a video.
+const CSP: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
+/// The same for a PDF. Some browsers do not show one in a sandbox, and none runs anything of it on this origin.
+const CSP_OF_PDF: &str = "default-src 'none'";
+/// No script and no form, but styles, fonts and pictures from this node. The page keeps its origin, because the files
+/// of a private bucket go to no other.
+const CSP_OF_PAGE: &str = "sandbox allow-same-origin allow-downloads allow-popups allow-popups-to-escape-sandbox; default-src 'none'; \
+                           img-src 'self' data:; media-src 'self'; font-src 'self' data:; style-src 'self' 'unsafe-inline'";
+
+/// Where a browser gets a payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// By its GUID. The browser saves a page.
+    Blob,
+    /// By its key, under the node's name. The browser shows a page without running it.
+    Sandbox,
+    /// Under the own name of its bucket, as from any web server.
+    Site,
+}
+
+impl Stage {
+    /// The content security policy of a payload of that type.
+    pub fn policy(self, media_type: &str) -> Option<HeaderValue> {
+        Some(HeaderValue::from_static(match self {
+            Self::Site => return None,
+            // A browser takes the last type of a list.
+            _ if essence(media_type) == "application/pdf" && !media_type.contains(',') => CSP_OF_PDF,
+            Self::Blob => CSP,
+            Self::Sandbox => CSP_OF_PAGE,
+        }))
+    }
+}
