@@ -35,6 +35,7 @@ use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
+use gossip_cdn_service::{Audience, Service, Settings, jobs};
 use gossip_cdn_store::{Ailment, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
 use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
@@ -45,7 +46,7 @@ use tokio_util::task::TaskTracker;
 pub use self::demo::{RunningDemo, run_demo};
 use crate::acme::{Renewed, Renewer};
 use crate::config::NodeConfig;
-use crate::{http, s3};
+use crate::http;
 use gossip_cdn_runtime::driver::{self, Driver, Handle};
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
@@ -250,7 +251,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
     let (store, writer) = open(&config, dir.clone()).await?;
     check_papers(&config, &store.identity())?;
-    if config.audience == http::Audience::Private && store.identity().papers.is_none() {
+    if config.audience == Audience::Private && store.identity().papers.is_none() {
         return Err(StartError::Config(
             "--private hides nothing in an open network, which anybody can join: add --closed or --join".into(),
         ));
@@ -269,7 +270,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
     let swept = store.clone();
-    spawn_on(&arbiters[0].handle(), move || s3::sweep(swept, wall));
+    spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(swept, wall));
     let core = node::Config {
         bootstraps: if config.bootstrap_unsaid && store.identity().papers.is_some() { vec![] } else { config.bootstrap.clone() },
         cluster: config.cluster.clone(),
@@ -420,7 +421,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
 fn serve(
     config: &NodeConfig,
     (listener, certificate, renewed): (TcpListener, Option<Certificate>, Option<Renewed>),
-    settings: http::Settings,
+    settings: Settings,
     (store, scrub): (&Store, Scrub),
     driver: &Handle,
     tasks: &TaskTracker,
@@ -429,13 +430,10 @@ fn serve(
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let advertised = settings.address.clone();
-    let mut context = http::Context::new(store.clone(), driver.clone(), settings, tasks.clone(), wall);
-    context.scrub = scrub;
-    let completions = Data::new(s3::Completions::new(tasks.clone()));
-    let peers = PeerContext::new(store.clone(), driver.clone(), config.cluster.clone(), Arc::clone(&context.strangers), tasks);
-    let peers = Data::new(peers);
-    let streams = context.streams.clone();
-    let public = http::configure(context);
+    let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
+    let state = Data::new(http::State::new(scrub));
+    let peers = Data::new(PeerContext::new(store.clone(), driver.clone(), config.cluster.clone(), Arc::clone(&state.strangers), tasks));
+    let streams = state.streams.clone();
     let public_host = config.public_url.as_deref().and_then(host_of);
     let certified_host = config.acme.as_ref().map(|acme| acme.name.clone());
     let hosts = Hosts::new(config.hosts.iter().cloned().chain(host_of(&advertised)).chain(public_host).chain(certified_host));
@@ -443,19 +441,18 @@ fn serve(
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.ailment()));
-    let own = own_key(store);
-    let tls = tls(own.server(), Data::clone(&peers), certificate, renewed);
+    let tls = tls(own_key(store).server(), Data::clone(&peers), certificate, renewed);
     let app = move || {
         let peers = Data::clone(&peers);
         App::new()
             .configure(problem::configure)
             // Each server thread makes its own, because only that thread may use it.
-            .app_data(Data::new(Peers::new(&own)))
+            .app_data(Data::new(service()))
             .app_data(Data::new(ready.clone()))
             .app_data(guards.clone())
-            .app_data(completions.clone())
+            .app_data(state.clone())
             .configure(|config| gossip::configure(config, peers))
-            .configure(public.clone())
+            .configure(http::configure)
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(doors::choose))
             .wrap(from_fn(request::observe))

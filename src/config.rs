@@ -28,12 +28,13 @@ use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::admin_token::AdminToken;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, Patience};
+use gossip_cdn_service::auth::NO_SECRET;
+use gossip_cdn_service::{Audience, Settings};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
 
 pub use self::vault::{Provider, VaultConfig};
 use crate::acme::{self, AcmeSettings};
-use crate::http::{self, Audience};
 pub use demo::DemoConfig;
 pub use flags::NodeArgs;
 use flags::read_file;
@@ -317,12 +318,12 @@ impl NodeConfig {
 
     /// The settings of the public routes. `advertised` is the base URL under which other nodes reach this one; `closed`: it
     /// belongs to a closed network.
-    pub fn http_settings(&self, advertised: &str, closed: bool, admin_token: AdminToken) -> http::Settings {
-        http::Settings {
+    pub fn http_settings(&self, advertised: &str, closed: bool, admin_token: AdminToken) -> Settings {
+        Settings {
             address: advertised.into(),
             public_url: self.public_url.clone(),
             cluster: self.cluster.clone(),
-            limits: crate::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
+            limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
             admin_token,
             write_token: self.write_token.as_ref().map(|token| token.reveal().into()),
             closed,
@@ -361,7 +362,7 @@ fn key_pair(key: Option<String>, secret: Option<String>) -> Result<Option<(Strin
     match [key, secret].map(|text| text.filter(|text| !text.is_empty())) {
         [None, None] => Ok(None),
         // Somebody tried the demo in this shell. Everybody knows that secret, so it must not give rights.
-        [Some(_), Some(secret)] if secret == http::NO_SECRET => Ok(None),
+        [Some(_), Some(secret)] if secret == NO_SECRET => Ok(None),
         [Some(key), Some(secret)] => Ok(Some((key, Secret(secret)))),
         _ => Err(ConfigError(
             "--s3-key (AWS_ACCESS_KEY_ID) and --s3-secret (AWS_SECRET_ACCESS_KEY) belong together: give both, or neither".into(),

@@ -1,7 +1,7 @@
 //! The public HTTP API of a node: its routes, and what they share.
 //!
 //! 1. Blob operations are in [`crate::blobs`]; this module translates them to HTTP.
-//! 2. Only [`errors`] knows which fault gets which status.
+//! 2. Only [`errors`] knows which error gets which status.
 //! 3. `/openapi.json` is made from the registered routes ([`configure`]), so that the two always match.
 //!
 //! | file | contents |
@@ -37,7 +37,6 @@ mod invitations;
 pub(crate) mod keys;
 mod links;
 mod list;
-pub(crate) mod media;
 mod members;
 mod message_stream;
 mod messages;
@@ -54,7 +53,6 @@ mod tokens;
 mod upload;
 mod versions;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,160 +61,67 @@ use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResp
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
 use actix_web::{HttpMessage as _, HttpRequest};
-use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::links::{blob_in, is_payload};
-use gossip_cdn_server::admin_token::AdminToken;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::stream::Stream;
-use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::timeout::Patience;
 use gossip_cdn_server::{assets, endpoints, problem, request};
-use gossip_cdn_store::{Scrub, Store};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::Exposure;
+use gossip_cdn_store::Scrub;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
-use crate::blobs::{Blobs, Limits};
-use crate::buckets::Buckets;
-pub use auth::{ACCESS_KEY, NO_SECRET};
-use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_runtime::gossip::{self, Strangers};
 use gossip_cdn_runtime::peers::reports::Reports;
 use keys::KeyPath;
 pub use site::Site;
 
-/// What clients without a token get at a node of a closed network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Audience {
-    /// Blobs by shared links.
-    Private,
-    /// Blobs by their links.
-    Links,
-    /// The same as in an open network, except for what needs the admin right.
-    Everybody,
-}
-
-/// The operator's settings for the public routes.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// The base URL under which other nodes reach this one.
-    pub address: String,
-    /// The base URL of links; if `None`, links use the one that each client uses.
-    pub public_url: Option<String>,
-    /// The cluster.
-    pub cluster: String,
-    /// Limits of uploads.
-    pub limits: Limits,
-    /// The token in the data folder, which has all rights.
-    pub admin_token: AdminToken,
-    /// A token with all rights. In an open network without one, anybody may write.
-    pub write_token: Option<String>,
-    /// An access key and its secret, with which clients may read, write and delete.
-    pub key_pair: Option<(String, String)>,
-    /// A bucket that S3 clients need not create.
-    pub bucket: Option<String>,
-    /// The node belongs to a closed network.
-    pub closed: bool,
-    /// What clients without a token get in a closed network.
-    pub audience: Audience,
-    /// Whether the node takes tokens that come by plain HTTP from public addresses.
-    pub plain_tokens: bool,
-    /// How long to wait for clients.
-    pub patience: Patience,
-    /// The buckets that have host names of their own, by these names in lower case.
-    pub sites: BTreeMap<String, String>,
-}
-
-impl Settings {
-    /// Whether the operator has set a secret. Writing then needs a credential.
-    fn is_guarded(&self) -> bool {
-        self.write_token.is_some() || self.key_pair.is_some()
-    }
-
-    /// Whether clients have the read right without a token.
-    fn is_read_freely(&self) -> bool {
-        !self.closed || self.audience == Audience::Everybody
-    }
-}
-
-/// What the routes need.
-#[derive(Clone)]
-pub struct Context {
-    /// The records and payloads of this node.
-    pub store: Store,
-    /// The core.
-    pub driver: Handle,
-    /// The operator's settings.
-    pub settings: Arc<Settings>,
+/// The state that only this API needs. All workers share it.
+pub struct State {
     /// Counts the senders of invalid peer messages.
     pub strangers: Arc<Strangers>,
-    /// The blob operations.
-    pub blobs: Blobs,
-    /// The buckets of this node's owner.
-    pub buckets: Buckets,
-    /// Counts uploads and messages that were given up because they came too slowly.
-    pub bodies_stalled: Counter,
     /// The open event streams.
     pub streams: Streams,
-    /// The scrub of the store.
-    pub scrub: Scrub,
+    /// Counts the uploads and messages that were aborted because they arrived too slowly.
+    bodies_stalled: Counter,
+    scrub: Scrub,
     /// The status reports of other nodes.
-    pub reports: Arc<Reports>,
-    /// The current time, for people.
-    pub wall: fn() -> WallTime,
-    signatures: Arc<auth::Signatures>,
-    /// Counts the tokens that crossed a network unencrypted.
-    plain_tokens: Counter,
+    reports: Reports,
     zips: site::Zips,
     started: Instant,
 }
 
-impl Context {
-    /// The context of a node that starts now.
-    pub fn new(store: Store, driver: Handle, settings: Settings, tasks: Tasks, wall: fn() -> WallTime) -> Self {
-        let blobs = Blobs::new(store.clone(), driver.clone(), tasks, settings.limits);
-        Self {
-            buckets: Buckets::new(store.clone(), blobs.clone()),
-            blobs,
-            store,
-            driver,
-            settings: Arc::new(settings),
-            strangers: Arc::default(),
-            bodies_stalled: Counter::default(),
-            streams: Streams::default(),
-            scrub: Scrub::default(),
-            reports: Arc::default(),
-            wall,
-            signatures: Arc::default(),
-            plain_tokens: Counter::default(),
-            zips: site::Zips::default(),
-            started: Instant::now(),
-        }
+impl State {
+    /// The state of a node that starts now, and whose store has that scrub.
+    pub fn new(scrub: Scrub) -> Self {
+        let (strangers, streams, bodies_stalled, reports, zips) = Default::default();
+        Self { strangers, streams, bodies_stalled, scrub, reports, zips, started: Instant::now() }
+    }
+
+    fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {
+        request.app_data().ok_or_else(|| Error::internal("the application has no state"))
     }
 }
 
-/// For who asks for a path or a method that does not exist.
+/// Shown to a client that asks for a path or a method that does not exist.
 const HINT: &str = "Uploads go to PUT /NAME, PUT /BUCKET/KEY or POST /blobs; /openapi.json describes every path.";
 
-/// Mounts the public routes and their OpenAPI description. The application adds [`endpoints::Ready`] to its data,
-/// [`gossip_cdn_server::problem::not_found`] as its default service, and one [`Peers`](gossip_cdn_runtime::peers::Peers) for each of
-/// its threads.
-pub fn configure(context: Context) -> impl Fn(&mut ServiceConfig) + Clone + Send + 'static {
-    let context = Data::new(context);
-    move |config| {
-        let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
-        mount(&mut routes);
-        let Routes { config, mut api } = routes;
-        config.app_data(Data::new(endpoints::Document::new(&api)));
-        // Almost any path takes a PUT. Leave that out here, so that a mistyped /status gets 404 instead of 405.
-        api.paths.paths.remove(upload::NAMED);
-        api.paths.paths.remove(objects::KEYED);
-        let known = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);
-        config.app_data(Data::new(known)).app_data(Data::new(page::ASSETS)).app_data(context.clone());
-    }
+/// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], the [`State`] and
+/// [`endpoints::Ready`] to its data, and [`problem::not_found`] as its default service.
+pub fn configure(config: &mut ServiceConfig) {
+    let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
+    mount(&mut routes);
+    let Routes { config, mut api } = routes;
+    config.app_data(Data::new(endpoints::Document::new(&api)));
+    // Almost any path accepts a PUT. Leave that out here, so that a mistyped /status gets 404 instead of 405.
+    api.paths.paths.remove(upload::NAMED);
+    api.paths.paths.remove(objects::KEYED);
+    let known = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);
+    config.app_data(Data::new(known)).app_data(Data::new(page::ASSETS));
 }
 
 fn mount(routes: &mut Routes<'_>) {
@@ -313,12 +218,7 @@ impl Routes<'_> {
 pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone + Send + 'static {
     move |connection, data| {
         data.insert(GivenUp::default());
-        if connection.is_encrypted() {
-            data.insert(links::Encrypted);
-        }
-        if let Some(here) = auth::FromHere::of(connection) {
-            data.insert(here);
-        }
+        gossip_cdn_server::transport::on_connect(connection, data);
         #[cfg(target_os = "linux")]
         {
             let millis = u32::try_from(idle.as_millis()).unwrap_or(u32::MAX);
@@ -333,10 +233,10 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
 /// `HEAD` reads none.
 pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
     let is_payload = is_payload(request.path());
-    let reach = match examine(request.request()).await {
-        Ok(reach) => reach,
-        Err(fault) => {
-            let problem = if is_payload { download::shared(fault) } else { Problem::from(fault) };
+    let exposure = match examine(request.request()).await {
+        Ok(exposure) => exposure,
+        Err(error) => {
+            let problem = if is_payload { download::shared(error) } else { errors::HttpError::from(error) };
             let body = Body::new(request.extract::<actix_web::web::Payload>().await?, Patience::default());
             request.conn_data::<GivenUp>().inspect(|given_up| given_up.hold(body));
             return Ok(request.error_response(problem));
@@ -344,22 +244,22 @@ pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_we
     };
     let is_payload = is_payload || request.extensions().contains::<KeyPath>();
     let mut answer = if is_payload { next.call(request).await? } else { request::head_as_get(request, next).await? };
-    reach.confine(answer.headers_mut());
+    auth::confine(exposure, answer.headers_mut());
     Ok(answer)
 }
 
 /// Checks the rights of a request, and notes for the routes which key or blob it names.
-async fn examine(request: &HttpRequest) -> Result<auth::Reach, errors::Fault> {
-    let Some(context) = request.app_data::<Data<Context>>() else { return Ok(auth::Reach::Public) };
-    let key = KeyPath::of(request, context).await?;
+async fn examine(request: &HttpRequest) -> Result<Exposure, Error> {
+    let service = auth::service_of(request)?;
+    let key = KeyPath::of(request, service).await?;
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
     let blob = blob_in(request.match_info().as_str())?;
-    let reach = auth::admit(request, context, key.as_ref(), blob).await?;
+    let exposure = auth::admit(request, service, key.as_ref(), blob).await?;
     if let Some(blob) = blob {
         request.extensions_mut().insert(blob);
     }
     if let Some(key) = key {
         request.extensions_mut().insert(key);
     }
-    Ok(reach)
+    Ok(exposure)
 }

@@ -60,12 +60,8 @@
 
 pub mod acme;
 pub mod app;
-pub mod blobs;
-pub mod buckets;
 pub mod cli;
 pub mod config;
-#[cfg(test)]
-mod fixture;
 pub mod http;
 pub mod s3;
 #[cfg(feature = "object-store")]

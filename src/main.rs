@@ -6,8 +6,8 @@ use actix_web::rt::{System, SystemRunner};
 use gossip_cdn::app::{self, RunError};
 use gossip_cdn::cli::{self, Invocation, Misuse, USAGE};
 use gossip_cdn::config::{BootstrapConfig, DemoConfig, NodeConfig};
-use gossip_cdn::http::{ACCESS_KEY, NO_SECRET};
 use gossip_cdn_server::logging::{self, LogFormat};
+use gossip_cdn_service::auth::{ACCESS_KEY, NO_SECRET};
 
 /// jemalloc returns the memory of closed connections to the system within seconds; the C library's allocator keeps it.
 #[cfg(feature = "jemalloc")]

@@ -40,18 +40,16 @@ use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_server::guard::Guards;
+use gossip_cdn_service::auth::{AccessKey, Principal};
 use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
 use send_wrapper::SendWrapper;
 
 pub use self::bridge::serve;
-pub use self::completion::Completions;
 use self::errors::Failure;
-pub use self::multipart::sweep;
 pub use self::screening::is_s3;
-use crate::http::Context;
-use crate::http::auth::Signer;
 use gossip_cdn_server::body::Body;
+use gossip_cdn_service::Service;
 
 /// The region that the node names. Clients may sign for any.
 const REGION: &str = "gossip";
@@ -64,11 +62,12 @@ struct Call {
     /// The names and values in its query, decoded.
     parameters: Vec<(String, String)>,
     body: Body,
-    context: Data<Context>,
+    service: Data<Service>,
     guards: Data<Guards>,
-    completions: Data<Completions>,
-    /// The owner of the access key that the request names.
-    signer: OnceCell<Signer>,
+    /// The access key that the request names.
+    access_key: OnceCell<AccessKey>,
+    /// The sender: anonymous until its signature has been checked.
+    principal: Cell<Principal>,
     /// Whether the page that sent it may read the answer, whatever its origin.
     is_shared: Cell<bool>,
     /// Bytes of the body that `s3s` has taken and not passed on.
@@ -136,7 +135,7 @@ impl Call {
     }
 
     fn now(&self) -> WallTime {
-        (self.context.wall)()
+        (self.service.wall)()
     }
 }
 

@@ -1,13 +1,14 @@
 //! Tells the command line on the node's machine where to find the admin token.
 
+use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::transport::Transport;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::errors::Fault;
-use super::{Context, auth};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// The location of the admin token.
 #[derive(Debug, Serialize, ToSchema)]
@@ -20,7 +21,7 @@ struct AdminTokenResponse {
 #[utoipa::path(tag = "tokens", responses((status = 200, description = "The path of the file", body = AdminTokenResponse),
     (status = 404, description = "The client is on another machine", content_type = "application/problem+json")))]
 #[get("/-/admin-token")]
-pub(super) async fn locate(request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let file = auth::looks_local(&request).then(|| context.settings.admin_token.file()).ok_or(Fault::UnknownPath)?;
+pub(super) async fn locate(request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let file = Transport::of(&request).looks_local.then(|| service.settings.admin_token.file()).ok_or(Error::UnknownPath)?;
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(AdminTokenResponse { file: file.display().to_string() }))
 }

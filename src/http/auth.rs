@@ -1,194 +1,142 @@
-//! What clients may do at this node. [`gossip_cdn_runtime::gossip`] says which nodes may call it.
+//! Connects the routes to [`gossip_cdn_service::auth`]: parses credentials and resources, and asks for authorization.
 //!
-//! 1. In an open network everybody reads. Everybody does the rest too, unless the node has a write token or a key pair.
-//! 2. In a closed network, the link of a blob opens it. At a private node only a shared link does.
-//! 3. Everything else there needs a right. The write token has all rights; a token or a key pair has those of its grant.
-//! 4. If the node has neither, a client on its machine that shows nothing may read, write and delete.
-//!    The admin right always needs a credential, such as the admin token in the data folder.
-//! 5. Members read the status, and nothing else that needs a right.
-//! 6. A node with its owner's key takes the admin right only from tokens that it signed itself. Otherwise every other
-//!    node of that owner could issue itself a token and fetch the key.
-//! 7. An object has the rights of its bucket ([`objects`]).
-//!
-//! [`admit`] runs before every route and decides about reading. A route that changes something extracts [`MayWrite`],
-//! [`MayDelete`] or [`MayAdmin`] first, so that it reads no byte of a body without the right.
+//! 1. [`admit`] runs before every route. It authenticates the client, and authorizes every read except those of
+//!    [`OPEN`]. So a new route for reading is protected by default.
+//! 2. A route that changes something extracts [`MayWrite`], [`MayDelete`] or [`MayAdmin`] first, so that it reads no
+//!    byte of a body without the right.
+//! 3. Only the principal and the parsed path are passed from [`admit`] to the route. Each right is decided by
+//!    [`Service::authorize`].
+//! 4. Members of the network may read `/status`.
 
-mod allowance;
-mod credentials;
-mod objects;
-mod reach;
-mod signer;
+mod exposure;
 mod watched;
-mod way;
 
 use std::future::{Ready, ready};
 
 use actix_web::dev::Payload;
 use actix_web::http::Method;
-use actix_web::http::header;
-use actix_web::web::Data;
+use actix_web::http::header::{self, HeaderMap};
+use actix_web::web::{Data, Query};
 use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::grant::{Grant, Invalid, Right};
-use gossip_cdn_server::problem::Problem;
-
-pub(crate) use self::allowance::Allowance;
-use self::credentials::Credentials;
-pub(super) use self::credentials::{Signatures, share_of};
-pub(super) use self::objects::{is_foreign_object, is_public_object, may_share};
-pub(super) use self::reach::Reach;
-pub(crate) use self::signer::Signer;
-pub use self::signer::{ACCESS_KEY, NO_SECRET};
-pub(super) use self::watched::Watched;
-pub(super) use self::way::{FromHere, looks_local};
-use super::errors::Fault;
-use super::keys::KeyPath;
-use super::{Audience, Context, Settings};
+use gossip_cdn_protocol::grant::{Invalid, Right, Share};
 use gossip_cdn_runtime::gossip;
+use gossip_cdn_schema::links::is_opened_by_link;
+use gossip_cdn_server::transport::Transport;
+use gossip_cdn_service::auth::{Credential, Denial, Exposure, Principal, Resource};
+use gossip_cdn_service::{Error, Service};
 
-/// What everybody may get of a closed network, beside blobs: the page without anything in it, and whether the node works.
+pub(crate) use self::exposure::confine;
+pub(crate) use self::watched::Watched;
+use super::errors::HttpError;
+use super::keys::KeyPath;
+
+/// The paths that need no right: the empty web UI, health checks, and descriptions of the API.
 const OPEN: [&str; 5] = ["/", "/-/admin-token", "/healthz", "/openapi.json", "/readyz"];
 
-/// Why a client may not do something.
-#[derive(Debug, Clone, Copy)]
-pub enum Denial {
-    /// The node of an open network wants its write token.
-    WriteToken {
-        /// Whether the request had another token.
-        wrong: bool,
-    },
-    /// The client shows nothing, and needs that right.
-    NoToken(Right),
-    /// The client shows nothing, and the blob is at a private node.
-    Private,
-    /// Its token or key pair does not hold.
-    Token(Invalid),
-    /// Its shared link does not hold.
-    Link(Invalid),
-    /// Its grant lacks that right.
-    Lacks(Right),
-    /// This node has its owner's key, and has not signed the client's admin right.
-    AdminElsewhere,
-    /// Its token came unencrypted from a public address.
-    Plain,
+/// Proves that the client has a right on the key or blob in the path, or else on the node.
+pub(crate) struct May<const RIGHT: u8>;
+/// The read right on the node, which neither a link nor a public bucket gives.
+pub(crate) type MayRead = May<{ Right::Read as u8 }>;
+pub(crate) type MayWrite = May<{ Right::Write as u8 }>;
+pub(crate) type MayDelete = May<{ Right::Delete as u8 }>;
+pub(crate) type MayAdmin = May<{ Right::Admin as u8 }>;
+
+impl<const RIGHT: u8> FromRequest for May<RIGHT> {
+    type Error = HttpError;
+    type Future = Ready<Result<Self, HttpError>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let right = [Right::Read, Right::Write, Right::Delete].into_iter().find(|right| *right as u8 == RIGHT).unwrap_or(Right::Admin);
+        let parsed = request.extensions();
+        let resource = if right == Right::Read { Resource::Node } else { resource(parsed.get(), parsed.get().copied()) };
+        let checked = service_of(request).and_then(|service| service.authorize(&principal(request), right, resource));
+        ready(checked.map(|_| Self).map_err(HttpError::from))
+    }
 }
 
-/// What the credentials of a request have proved. A request without credentials has none.
-#[derive(Debug, Clone, Copy)]
-enum Pass {
-    WriteToken,
-    /// The key pair in the settings of the node.
-    KeyPair,
-    Granted {
-        grant: Grant,
-        /// The grant has the admin right, but not at this node.
-        admin_elsewhere: bool,
-    },
-    Denied(Denial),
+/// The service of the worker that handles a request.
+pub(crate) fn service_of(request: &HttpRequest) -> Result<&Data<Service>, Error> {
+    request.app_data().ok_or_else(|| Error::internal("the application has no service"))
 }
 
-macro_rules! extractor {
-    ($name:ident, $right:ident) => {
-        /// Proves that the client has the right in its name.
-        pub(super) struct $name;
+/// The sender of a request that has passed [`admit`].
+pub(crate) fn principal(request: &HttpRequest) -> Principal {
+    request.extensions().get().copied().unwrap_or_default()
+}
 
-        impl FromRequest for $name {
-            type Error = Problem;
-            type Future = Ready<Result<Self, Problem>>;
+fn resource(key: Option<&KeyPath>, blob: Option<BlobId>) -> Resource<'_> {
+    key.map(|key| Resource::Key(key.owner, &key.bucket, &key.key)).or(blob.map(Resource::Blob)).unwrap_or(Resource::Node)
+}
 
-            fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-                let Some(context) = request.app_data::<Data<Context>>() else {
-                    return ready(Err(Problem::internal("the route has no context")));
-                };
-                ready(may(request, &context.settings, Right::$right).map(|()| Self).map_err(|denial| Fault::from(denial).into()))
-            }
+/// Authenticates a request, and refuses a read that the client may not do. `key` and `blob` are what its path names.
+pub(crate) async fn admit(
+    request: &HttpRequest,
+    service: &Service,
+    key: Option<&KeyPath>,
+    blob: Option<BlobId>,
+) -> Result<Exposure, Error> {
+    let (path, resource) = (request.match_info().as_str(), resource(key, blob));
+    let is_read = [Method::GET, Method::HEAD].contains(request.method());
+    if let Some(blob) = blob.filter(|_| is_read && is_opened_by_link(path)) {
+        if service.settings.closed
+            && let Some(share) = share_of(request)?
+        {
+            return service.authorize(&service.authenticate_link(blob, share).await?, Right::Read, resource);
         }
-    };
+        // The most frequent request needs no credential, so none is checked.
+        if !blob.is_of_key() && service.authorize(&Principal::Anonymous, Right::Read, resource).is_ok() {
+            return Ok(Exposure::Public);
+        }
+    }
+    let principal = service.authenticate(credential(request.headers()), Transport::of(request)).await?;
+    request.extensions_mut().insert(principal);
+    let is_open = OPEN.contains(&path) || ["/-/assets/", "/gossip/"].iter().any(|start| path.starts_with(start));
+    if !is_read || is_open && key.is_none() {
+        return Ok(Exposure::Public);
+    }
+    match (service.authorize(&principal, Right::Read, resource), gossip::caller_of(request)) {
+        (Err(_), Some(node)) if path == "/status" && key.is_none() && service.driver.admits(node).await? => Ok(Exposure::Public),
+        (verdict, _) => verdict,
+    }
 }
 
-extractor!(MayRead, Read);
-extractor!(MayWrite, Write);
-extractor!(MayDelete, Delete);
-extractor!(MayAdmin, Admin);
+/// Parses `Authorization`: a bearer token, or HTTP Basic (RFC 7617). Other schemes may be meant for a proxy.
+fn credential(headers: &HeaderMap) -> Option<Credential<'_>> {
+    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(Credential::Token(value.trim()));
+    }
+    let pair = STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (user, password) = str::from_utf8(&pair).ok()?.split_once(':')?;
+    Some(Credential::Password(user.to_owned(), password.to_owned()))
+}
 
-/// Whether the client has a right.
-pub(crate) fn may(request: &HttpRequest, settings: &Settings, right: Right) -> Result<(), Denial> {
-    let is_guarded = settings.is_guarded();
-    if !settings.closed {
-        let has_token = || Credentials::of(request.headers()).is_some_and(|shown| shown.are_root(settings));
-        let has_pair = || right != Right::Admin && Credentials::of(request.headers()).is_some_and(|shown| shown.are_pair_of(settings));
-        let is_signed = || matches!(request.extensions().get(), Some(Pass::WriteToken | Pass::KeyPair));
-        let wrong = request.headers().contains_key(header::AUTHORIZATION);
-        return if right == Right::Read || !is_guarded || has_token() || has_pair() || is_signed() {
-            Ok(())
-        } else {
-            Err(Denial::WriteToken { wrong })
+/// The signature in the query of a shared link; `None` if the query has no expiry time.
+pub(crate) fn share_of(request: &HttpRequest) -> Result<Option<Share>, Denial> {
+    let query = request.query_string();
+    let read = || Query::from_query(query).map(Query::into_inner).map_err(|_| Denial::Link(Invalid::Garbled));
+    query.split('&').any(|pair| pair.starts_with("until=")).then(read).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::test::TestRequest;
+
+    use super::*;
+
+    #[test]
+    fn only_the_bearer_scheme_carries_a_token() {
+        let is_token = |value: &str| {
+            let request = TestRequest::get().insert_header((header::AUTHORIZATION, value)).to_http_request();
+            matches!(credential(request.headers()), Some(Credential::Token("secret")))
         };
-    }
-    let is_open = settings.audience == Audience::Everybody && (right == Right::Read || right != Right::Admin && !is_guarded);
-    match request.extensions().get::<Pass>() {
-        _ if is_open => Ok(()),
-        Some(Pass::WriteToken) => Ok(()),
-        Some(Pass::KeyPair) => (right != Right::Admin).then_some(()).ok_or(Denial::Lacks(right)),
-        Some(Pass::Granted { admin_elsewhere: true, .. }) if right == Right::Admin => Err(Denial::AdminElsewhere),
-        Some(Pass::Granted { grant, .. }) => grant.rights.allow(right).then_some(()).ok_or(Denial::Lacks(right)),
-        Some(Pass::Denied(denial)) => Err(*denial),
-        None if right != Right::Admin && !is_guarded && settings.public_url.is_none() && looks_local(request) => Ok(()),
-        None => Err(Denial::NoToken(right)),
-    }
-}
-
-/// The grant that a request has proved.
-pub(super) fn grant_of(request: &HttpRequest) -> Option<Grant> {
-    if let Some(Pass::Granted { grant, .. }) = request.extensions().get() { Some(*grant) } else { None }
-}
-
-/// Checks the credentials of a request, and refuses a read that the client may not do. `key` and `blob` are what
-/// its path names.
-pub(super) async fn admit(request: &HttpRequest, context: &Context, key: Option<&KeyPath>, blob: Option<BlobId>) -> Result<Reach, Fault> {
-    let (settings, reads) = (&context.settings, [Method::GET, Method::HEAD].contains(request.method()));
-    if let Some(key) = key {
-        identify(request, context).await?;
-        return if reads { objects::may_read_bucket(request, context, key.owner, &key.bucket) } else { Ok(Reach::Public) };
-    }
-    // This is the path as the router sees it: `/%62lobs` is `/blobs`.
-    let path = request.match_info().as_str();
-    let (linked, object) =
-        (blob.filter(|_| reads && gossip_cdn_schema::links::is_opened_by_link(path)), blob.filter(|blob| blob.is_of_key()));
-    if let Some(blob) = linked.filter(|_| settings.closed) {
-        if let Some(share) = share_of(request)? {
-            credentials::check_share(context, blob, share).await?.map_err(Denial::Link)?;
-            return object.map_or(Ok(()), |blob| may_share(context, blob)).map(|()| Reach::Shared);
+        assert!(is_token("Bearer secret") && is_token("bearer  secret"));
+        for other in ["", "Bearer", "Bearer ", "Bearer secre", "Bearer secret2", "Basic secret", "secret"] {
+            assert!(!is_token(other), "{other}");
         }
-        if object.is_none() && settings.audience != Audience::Private {
-            return Ok(Reach::Public);
-        }
+        assert!(credential(&HeaderMap::new()).is_none());
     }
-    identify(request, context).await?;
-    match object {
-        Some(blob) if reads => return objects::may_read_object(request, context, blob),
-        Some(blob) if !request.method().is_safe() => objects::may_change_object(request, context, blob)?,
-        Some(_) | None => {}
-    }
-    if !settings.closed || !reads || OPEN.contains(&path) || ["/-/assets/", "/gossip/"].iter().any(|start| path.starts_with(start)) {
-        return Ok(Reach::Public);
-    }
-    match (may(request, settings, Right::Read), gossip::caller_of(request)) {
-        (Ok(()), _) => Ok(if linked.is_some() { Reach::Private } else { Reach::Public }),
-        (Err(_), Some(node)) if path == "/status" && context.driver.admits(node).await? => Ok(Reach::Public),
-        (Err(Denial::NoToken(_)), _) if linked.is_some() => Err(Denial::Private.into()),
-        (Err(denial), _) => Err(denial.into()),
-    }
-}
-
-/// Notes what the credentials of a request prove in a closed network.
-async fn identify(request: &HttpRequest, context: &Context) -> Result<(), Fault> {
-    if context.settings.closed
-        && let Some(shown) = Credentials::of(request.headers())
-    {
-        let Some(pass) = shown.check(context).await? else { return Ok(()) };
-        let pass = if way::may_carry_tokens(request, context) { pass } else { Pass::Denied(Denial::Plain) };
-        request.extensions_mut().insert(pass);
-    }
-    Ok(())
 }

@@ -8,36 +8,36 @@ use futures_util::StreamExt as _;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::timeout::Patience;
 
-use super::errors::Fault;
+use gossip_cdn_service::Error;
 
 /// Most bytes that may follow the last part of a form.
 const MAX_EPILOGUE: u64 = 64 << 10;
 
 /// Reads what follows a form's last part, to make sure that the body is complete.
-pub(super) async fn finish(body: &mut Body, patience: Patience) -> Result<(), Fault> {
+pub(super) async fn finish(body: &mut Body, patience: Patience) -> Result<(), Error> {
     let mut size = 0;
     while let Some(chunk) = body.next().await {
         size += chunk.map_err(|error| cut(error, patience))?.len() as u64;
         if size > MAX_EPILOGUE {
-            return Err(Fault::Bad("bad-form", "The form has too much data after its closing boundary.".to_owned()));
+            return Err(Error::Invalid("bad-form", "The form has too much data after its closing boundary.".to_owned()));
         }
     }
     Ok(())
 }
 
 /// Why a body ended early.
-pub(super) fn cut(error: PayloadError, patience: Patience) -> Fault {
+pub(super) fn cut(error: PayloadError, patience: Patience) -> Error {
     let stalled = matches!(&error, PayloadError::Io(error) if error.kind() == io::ErrorKind::TimedOut);
-    if stalled { Fault::BodyStalled(patience) } else { Fault::BodyCut(error.to_string()) }
+    if stalled { Error::BodyStalled(patience) } else { Error::BodyCut(error.to_string()) }
 }
 
 /// Why a form ended early, or cannot be read.
-pub(super) fn bad_form(error: MultipartError, patience: Patience) -> Fault {
+pub(super) fn bad_form(error: MultipartError, patience: Patience) -> Error {
     if let MultipartError::Payload(error) = error {
         cut(error, patience)
     } else if matches!(error, MultipartError::Incomplete) {
-        Fault::BodyCut("the form has no end".to_owned())
+        Error::BodyCut("the form has no end".to_owned())
     } else {
-        Fault::Bad("bad-form", format!("The form cannot be read: {error}."))
+        Error::Invalid("bad-form", format!("The form cannot be read: {error}."))
     }
 }

@@ -1,22 +1,24 @@
 //! The buckets of this node's owner in JSON: lists of buckets and of keys, and their settings.
 
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
+use gossip_cdn_protocol::grant::Right;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::problem::Problem;
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Context;
-use super::auth::{MayDelete, MayRead, MayWrite};
+use super::auth::principal;
 use super::described::written;
-use super::errors::Fault;
 use super::keys::bucket_name;
 use super::links::origin_of;
 use super::list::page_limit;
-use crate::buckets::Bucket;
 use gossip_cdn_schema::keys::path_of;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::buckets::Bucket;
 
 const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 
@@ -98,11 +100,15 @@ struct ObjectShown {
 /// Lists the buckets.
 #[utoipa::path(tag = "buckets", params(NamesQuery), responses((status = 200, description = "A page of buckets", body = BucketsShown)))]
 #[get("/-/buckets")]
-pub(super) async fn list_buckets(request: HttpRequest, query: Query<NamesQuery>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_buckets(
+    request: HttpRequest,
+    query: Query<NamesQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let limit = page_limit(query.limit)?;
-    let found = context.buckets.list(&query.prefix, &query.after, limit + 1).map_err(Fault::from)?;
+    let found = service.buckets.list(&query.prefix, &query.after, limit + 1)?;
     let next = (found.len() > limit).then(|| found[limit - 1].name.clone());
-    let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &context, bucket)).collect();
+    let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &service, bucket)).collect();
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(BucketsShown { buckets, next }))
 }
 
@@ -115,13 +121,13 @@ pub(super) async fn list_keys(
     request: HttpRequest,
     name: Path<String>,
     query: Query<NamesQuery>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    let bucket = find(&request, &context, bucket_name(&name)?)?;
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let bucket = find(&request, &service, bucket_name(&name)?)?;
     let NamesQuery { prefix, delimiter, after, limit } = &*query;
-    let page = context.buckets.keys(&name, KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? }).map_err(Fault::from)?;
+    let page = service.buckets.keys(&name, KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? })?;
     let object = |ListedObject { key, stamp, hash, size, .. }| {
-        let (id, created) = (context.buckets.id(&name, &key).to_string(), written(stamp, (context.wall)()));
+        let (id, created) = (service.buckets.id(&name, &key).to_string(), written(stamp, (service.wall)()));
         ObjectShown { id, key, size, blake3: hash.to_string(), created }
     };
     let objects = page.objects.into_iter().map(object).collect();
@@ -133,14 +139,9 @@ pub(super) async fn list_keys(
     responses((status = 201, description = "Made", body = BucketShown),
         (status = 200, description = "It was there, and stays as it is", body = BucketShown)))]
 #[put("/-/buckets/{bucket}")]
-pub(super) async fn make_bucket(
-    _may: MayWrite,
-    request: HttpRequest,
-    name: Path<String>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    let is_new = context.buckets.make(bucket_name(&name)?).await.map_err(Fault::from)?;
-    Ok(if is_new { HttpResponse::Created() } else { HttpResponse::Ok() }.json(find(&request, &context, &name)?))
+pub(super) async fn make_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let is_new = service.buckets.make(authorized(&request, &service, Right::Write, &name)?).await?;
+    Ok(if is_new { HttpResponse::Created() } else { HttpResponse::Ok() }.json(find(&request, &service, &name)?))
 }
 
 /// Makes a bucket public or private.
@@ -151,15 +152,14 @@ pub(super) async fn make_bucket(
         (status = 404, description = "Unknown", content_type = "application/problem+json")))]
 #[patch("/-/buckets/{bucket}")]
 pub(super) async fn change_bucket(
-    _may_write: MayWrite,
-    _may_read: MayRead,
     request: HttpRequest,
     name: Path<String>,
     change: Query<BucketChange>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    context.buckets.set_public(bucket_name(&name)?, change.public).await.map_err(Fault::from)?;
-    Ok(HttpResponse::Ok().json(find(&request, &context, &name)?))
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    service.authorize(&principal(&request), Right::Read, Resource::Node)?;
+    service.buckets.set_public(authorized(&request, &service, Right::Write, &name)?, change.public).await?;
+    Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
 }
 
 /// Removes an empty bucket.
@@ -168,21 +168,26 @@ pub(super) async fn change_bucket(
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 409, description = "It has objects", content_type = "application/problem+json")))]
 #[delete("/-/buckets/{bucket}")]
-pub(super) async fn remove_bucket(_may: MayDelete, name: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    context.buckets.remove(bucket_name(&name)?).await.map_err(Fault::from)?;
+pub(super) async fn remove_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    service.buckets.remove(authorized(&request, &service, Right::Delete, &name)?).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-fn find(request: &HttpRequest, context: &Context, name: &str) -> Result<BucketShown, Fault> {
-    Ok(shown(request, context, context.buckets.bucket(name)?.ok_or(Fault::UnknownBucket)?))
+/// Checks that the client has that right on the bucket, and that its name is valid.
+fn authorized<'a>(request: &HttpRequest, service: &Service, right: Right, name: &'a str) -> Result<&'a str, Error> {
+    service.authorize(&principal(request), right, Resource::Bucket(service.buckets.owner, name)).and_then(|_| bucket_name(name))
 }
 
-fn shown(request: &HttpRequest, context: &Context, bucket: Bucket) -> BucketShown {
+fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketShown, Error> {
+    Ok(shown(request, service, service.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?))
+}
+
+fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> BucketShown {
     BucketShown {
-        url: origin_of(request, &context.settings) + &path_of(&bucket.name, ""),
+        url: origin_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
-        public: bucket.is_public,
-        needs_token: !bucket.is_public && !context.settings.is_read_freely(),
+        public: bucket.config.is_public,
+        needs_token: !bucket.config.is_public && !service.settings.is_read_freely(),
         name: bucket.name,
     }
 }

@@ -6,16 +6,17 @@
 //! 3. If tags cannot be read, a write gets 400. A read gets 412 for `If-Match`, and ignores `If-None-Match`. A date
 //!    that cannot be read is ignored.
 //!
-//! The message history decides a write with a precondition (`protocol/conditional.rs`), so no other conditional write
+//! The message history decides a write with a precondition (compare-and-swap in the core), so no other conditional write
 //! can come in between, at any node.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use actix_web::http::header::{self, HeaderMap, HeaderName};
 use gossip_cdn_protocol::{ContentHash, Record, Stamp, WallTime};
 use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome, last_modified};
 
-use crate::blobs::Condition;
+use gossip_cdn_service::blobs::Condition;
 
 /// A precondition that breaks the grammar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,23 +42,6 @@ impl Tags {
     }
 }
 
-/// The result of a read's preconditions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReadOutcome {
-    /// As if there were no precondition.
-    Proceed,
-    /// 304.
-    NotModified,
-    /// 412.
-    Failed,
-}
-
-/// When a version was written, in whole seconds like HTTP dates. Never later than now, even if the clock of another
-/// node is ahead (RFC 9110 section 8.8.2.1).
-pub(super) fn last_modified(stamp: Stamp, now: WallTime) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs(stamp.wall().min(now).0 / 1000)
-}
-
 /// The preconditions of a write, checked in the order of RFC 9110 section 13.2.2. `Malformed` refuses the write.
 ///
 /// `If-Unmodified-Since` becomes a condition on the winner seen now, so that it too is checked in one step with the
@@ -78,25 +62,15 @@ pub(super) fn of_write(headers: &HeaderMap, winner: Option<(ContentHash, Stamp)>
 
 /// Checks the preconditions of a read in the order of RFC 9110 section 13.2.2.
 pub(super) fn of_read(headers: &HeaderMap, hash: ContentHash, stamp: Stamp, now: WallTime) -> ReadOutcome {
-    let modified = last_modified(stamp, now);
-    // Another write may follow in the same second, and would have the same date.
-    let may_change = stamp.wall().0 / 1000 >= now.0 / 1000;
-    // An `If-Match` that cannot be read does not hold; an `If-None-Match` that cannot be read is ignored.
-    let if_match = tags(headers, &header::IF_MATCH, Comparison::Strong).unwrap_or_else(|Malformed| Some(Tags::Of(Vec::new())));
-    match if_match {
-        Some(tags) if !tags.matches(Some(hash)) => return ReadOutcome::Failed,
-        Some(_) => {}
-        None if date(headers, &header::IF_UNMODIFIED_SINCE).is_some_and(|since| modified > since) => return ReadOutcome::Failed,
-        None => {}
-    }
-    match tags(headers, &header::IF_NONE_MATCH, Comparison::Weak) {
-        Ok(Some(tags)) if tags.matches(Some(hash)) => ReadOutcome::NotModified,
-        Ok(Some(_)) | Err(Malformed) => ReadOutcome::Proceed,
-        Ok(None) if !may_change && date(headers, &header::IF_MODIFIED_SINCE).is_some_and(|since| modified <= since) => {
-            ReadOutcome::NotModified
-        }
-        Ok(None) => ReadOutcome::Proceed,
-    }
+    // A malformed header matches nothing.
+    let matches = |name, comparison| tags(headers, name, comparison).map_or(Some(false), |tags| tags.map(|tags| tags.matches(Some(hash))));
+    let conditions = ReadConditions {
+        if_match: matches(&header::IF_MATCH, Comparison::Strong),
+        if_none_match: matches(&header::IF_NONE_MATCH, Comparison::Weak),
+        if_unmodified_since: date(headers, &header::IF_UNMODIFIED_SINCE),
+        if_modified_since: date(headers, &header::IF_MODIFIED_SINCE),
+    };
+    conditions.evaluate(stamp, now)
 }
 
 /// The date of a blob's winner if it is a strong validator (RFC 9110 section 8.8.2.2): no other version known here has
@@ -181,6 +155,8 @@ fn own_tag(tag: &str) -> Option<[u8; 16]> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use actix_web::http::header::HeaderValue;
     use gossip_cdn_protocol::{Content, NodeId, VectorClock, Version};
 

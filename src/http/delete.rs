@@ -1,13 +1,15 @@
 //! Deleting writes a tombstone over everything this node has seen of the blob.
 
+use super::errors::other_name;
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, Path, ReqData};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_server::problem::Problem;
 
 use super::auth::MayDelete;
-use super::errors::Fault;
-use super::{Context, upload};
+use super::upload;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// Deletes a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"),
@@ -23,9 +25,9 @@ pub(super) async fn delete(
     _may: MayDelete,
     request: HttpRequest,
     blob: ReqData<BlobId>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    remove(&request, &context, *blob, None).await
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(remove(&request, &service, *blob, None).await?)
 }
 
 /// Deletes a blob by its link that ends in the file's name.
@@ -40,22 +42,22 @@ pub(super) async fn delete_named(
     request: HttpRequest,
     blob: ReqData<BlobId>,
     path: Path<(String, String)>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    remove(&request, &context, *blob, Some(&path.1)).await
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(remove(&request, &service, *blob, Some(&path.1)).await?)
 }
 
-pub(super) async fn remove(request: &HttpRequest, context: &Context, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Problem> {
-    let record = context.blobs.record(blob).await.map_err(Fault::from)?;
+pub(super) async fn remove(request: &HttpRequest, service: &Service, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Error> {
+    let record = service.blobs.record(blob).await?;
     let payload = record.as_ref().and_then(|record| record.winner()?.content.payload());
     if payload.zip(name).is_some_and(|(payload, name)| payload.file_name.as_deref() != Some(name)) {
-        return Err(Fault::OtherName.into());
+        return Err(other_name());
     }
     // The core checks the preconditions, because an unknown or deleted blob gets its own error, whatever they say.
-    let condition = upload::unchecked_condition(request.headers(), context, Some(blob))?;
-    let written = context.blobs.delete(blob, &condition).await.map_err(Fault::from)?;
+    let condition = upload::unchecked_condition(request.headers(), service, Some(blob))?;
+    let written = service.blobs.delete(blob, &condition).await?;
     if request.query_string().split('&').any(|pair| pair.split('=').next() == Some("visible")) {
-        context.blobs.make_visible(blob).await;
+        service.blobs.make_visible(blob).await;
     }
     Ok(HttpResponse::NoContent().insert_header(("Version", written.version.to_string())).finish())
 }

@@ -1,16 +1,18 @@
-//! Downloads: the winner's payload, or another live version's.
+//! Downloads of a blob's winner, or of another live version: conditional requests and byte ranges.
 //!
-//! 1. Preconditions are checked in the order of RFC 9110 section 13.2.2, before any byte of the payload is read.
-//! 2. `HEAD` equals `GET` without the body, and reads no payload. Only `GET` knows ranges.
+//! 1. Preconditions are evaluated before any byte of the payload is read.
+//! 2. `HEAD` equals `GET` without the body, and reads no payload. Only `GET` supports ranges.
 //! 3. A client gets the right bytes or none: 503 before the first byte, a closed connection after it.
-//! 4. A single range is answered with 206, several with 206 and [`Framing`].
-//! 5. The server does not wait for a reader that takes nothing: the socket times out ([`super::on_connect`]).
-//! 6. A payload that is not here is fetched into the cache. If it is too large for that, or its first byte is late, its
-//!    bytes are passed on from a keeper ([`open`]).
+//! 4. One range gets a 206 response, and several get a 206 with a multipart body ([`Framing`]).
+//! 5. The socket of a client that stops reading times out ([`crate::on_connect`]).
+//!
+//! [`gossip_cdn_service::read`] decides where the bytes come from.
 
 use std::ops::Range;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
+use super::errors::other_name;
+use crate::http::errors::HttpError;
 use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
@@ -22,27 +24,24 @@ use futures_util::stream;
 use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 use gossip_cdn_server::page::Text;
-use gossip_cdn_server::problem::Problem;
-use gossip_cdn_store::PayloadReader;
+use gossip_cdn_service::preconditions::{ReadOutcome, last_modified};
+use gossip_cdn_service::read::Found;
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use super::accept;
 use super::byteranges::Framing;
-use super::conditional::{self, ReadOutcome};
+use super::conditional;
 use super::digests;
-use super::errors::Fault;
 use super::heads::{self, EXPOSED, Subject, media_type, timing};
-use super::media::BYTES;
 use super::range::{Selection, select};
-use super::{Context, accept};
-use crate::blobs::{self, Opened};
-use gossip_cdn_runtime::peers::{self, Peers, Relay};
 use gossip_cdn_schema::links::{is_payload, link};
 use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::blobs::Opened;
+use gossip_cdn_service::media::BYTES;
 
-/// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch may wait behind
-/// others, or be far from the range. A guess: a round trip between continents.
-const CACHE_PATIENCE: Duration = Duration::from_millis(250);
 /// The bytes were here.
 const HIT: &str = "gossip-cdn; hit";
 /// They were fetched, and are kept.
@@ -75,9 +74,9 @@ pub(super) async fn download(
     request: HttpRequest,
     blob: ReqData<BlobId>,
     query: Query<DownloadQuery>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    serve(&request, &context, *blob, None, &query, Stage::Blob).await.map_err(shared)
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    serve(&request, &service, *blob, None, &query, Stage::Blob).await.map_err(shared)
 }
 
 /// Downloads the payload of a blob by the link that ends in its file's name.
@@ -90,9 +89,9 @@ pub(super) async fn download_named(
     blob: ReqData<BlobId>,
     path: Path<(String, String)>,
     query: Query<DownloadQuery>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    serve(&request, &context, *blob, Some(&path.1), &query, Stage::Blob).await.map_err(shared)
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    serve(&request, &service, *blob, Some(&path.1), &query, Stage::Blob).await.map_err(shared)
 }
 
 /// Keeps `/blobs/{id}/versions` and the like for their own routes.
@@ -107,13 +106,13 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
     responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
         (status = 404, description = "Unknown, or its link does not end in a name", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/")]
-pub(super) async fn index(blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn index(blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let blob = blob.into_inner();
-    let record = context.blobs.record(blob).await.map_err(Fault::from)?;
+    let record = service.blobs.record(blob).await?;
     let name = record.as_ref().and_then(|record| record.winner()?.content.payload()?.file_name.as_deref());
-    let name = name.ok_or(Fault::Unknown)?;
+    let name = name.ok_or(Error::UnknownBlob)?;
     let (link, folder) = (link("", blob, Some(name)), format!("/blobs/{blob}/"));
-    let end = link.strip_prefix(&folder).ok_or(Fault::Unknown)?;
+    let end = link.strip_prefix(&folder).ok_or(Error::UnknownBlob)?;
     let page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>Index of {folder}</title></head><body>\n\
          <h1>Index of {folder}</h1>\n<a href=\"{end}\">{}</a>\n</body></html>\n",
@@ -127,8 +126,8 @@ pub(super) async fn index(blob: ReqData<BlobId>, context: Data<Context>) -> Resu
 }
 
 /// Lets scripts of other origins read the error.
-pub(super) fn shared(fault: Fault) -> Problem {
-    Problem::from(fault).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED)
+pub(super) fn shared(error: Error) -> HttpError {
+    HttpError(super::errors::problem(&error).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED))
 }
 
 /// Lets scripts of other origins send conditional requests and ranges.
@@ -164,36 +163,31 @@ pub(super) fn allowed() -> HttpResponse {
 /// Answers with the payload of a blob, if it has that file name.
 pub(super) async fn serve(
     request: &HttpRequest,
-    context: &Context,
+    service: &Service,
     blob: BlobId,
     name: Option<&str>,
     query: &DownloadQuery,
     stage: Stage,
-) -> Result<HttpResponse, Fault> {
+) -> Result<HttpResponse, Error> {
     let started = Instant::now();
     let wanted = query.version.as_deref().map(str::parse::<VersionId>).transpose()?;
-    let (record, moment) = match context.store.moment(blob)? {
-        Some(found) => found,
-        None if context.blobs.record(blob).await?.is_some() => context.store.moment(blob)?.ok_or(Fault::Unknown)?,
-        None => return Err(Fault::Unknown),
+    let found = match service.find(blob, wanted) {
+        Err(Error::UnknownBlob) if service.blobs.record(blob).await?.is_some() => service.find(blob, wanted)?,
+        found => found?,
     };
-    let version = match wanted {
-        Some(wanted) => record.version(wanted).ok_or(Fault::NoSuchVersion)?,
-        None => record.winner().ok_or(Fault::Unknown)?,
-    };
-    let payload = version.content.payload().ok_or(Fault::Deleted(version.id()))?;
+    let Found { version, ref payload, ref record, .. } = found;
     if name.is_some_and(|name| payload.file_name.as_deref() != Some(name)) {
-        return Err(Fault::OtherName);
+        return Err(other_name());
     }
     let save = query.download.as_deref().is_some_and(is_set);
     let in_browser = accept::form(request.headers()) == accept::Form::Html;
     let conflict = record.versions().len() > 1;
-    let now = (context.wall)();
-    let modified = conditional::last_modified(version.stamp, now);
-    let subject = Subject { blob, version: version.id(), modified, payload, pinned: wanted.is_some(), save, in_browser, conflict, stage };
+    let now = (service.wall)();
+    let modified = last_modified(version.stamp, now);
+    let subject = Subject { blob, version, modified, payload, pinned: wanted.is_some(), save, in_browser, conflict, stage };
 
     match conditional::of_read(request.headers(), payload.hash, version.stamp, now) {
-        ReadOutcome::Failed => return Err(Fault::Condition(Some(payload.hash))),
+        ReadOutcome::Failed => return Err(Error::Precondition(Some(payload.hash))),
         ReadOutcome::NotModified => {
             let mut answer = HttpResponse::NotModified();
             heads::validate(&mut answer, subject);
@@ -202,21 +196,18 @@ pub(super) async fn serve(
         ReadOutcome::Proceed => {}
     }
     if request.method() == Method::HEAD {
-        return head(request, context, subject, started);
+        return head(request, service, subject, started);
     }
-    let parts = parts_of(request.headers(), payload, conditional::strong_date(&record, now))?;
+    let parts = parts_of(request.headers(), payload, conditional::strong_date(record, now))?;
     let looked_up = started.elapsed();
-    // This ends the snapshot of the store, because the following steps may take long.
-    let here = moment.payload(payload.hash)?;
-    let from = parts.first().map_or(0, |part| part.start);
-    let opened = open(request, context, (blob, version.id()), payload, here, from).await?;
+    let opened = service.open(&found, parts.first().map_or(0, |part| part.start)).await?;
 
     let mut answer = HttpResponse::build(if parts.is_empty() { StatusCode::OK } else { StatusCode::PARTIAL_CONTENT });
     heads::describe(&mut answer, subject, cache_status(&opened));
     answer_digest(&mut answer, request, payload);
     answer.insert_header(timing(looked_up, started.elapsed()));
     let sent = if parts.is_empty() { payload.size } else { parts.iter().map(|part| part.end - part.start).sum() };
-    context.blobs.counts.downloaded_bytes.inc_by(sent);
+    service.blobs.counts.downloaded_bytes.inc_by(sent);
     Ok(match &parts[..] {
         [] => answer.body(body(&opened, 0..payload.size)),
         [part] => {
@@ -234,12 +225,13 @@ pub(super) async fn serve(
 /// Answers 404 with the payload of a blob, whatever ranges and conditions say; `None` if the blob has no payload.
 pub(super) async fn as_not_found(
     request: &HttpRequest,
-    context: &Context,
+    service: &Service,
     blob: BlobId,
     stage: Stage,
-) -> Result<Option<HttpResponse>, Fault> {
-    let Some((version, ref payload, opened)) = open_winner(request, context, blob).await? else { return Ok(None) };
-    let modified = conditional::last_modified(version.stamp, (context.wall)());
+) -> Result<Option<HttpResponse>, Error> {
+    let Some(found) = service.find_live(blob)? else { return Ok(None) };
+    let (version, payload, opened) = (found.version, &found.payload, service.open(&found, 0).await?);
+    let modified = last_modified(version.stamp, (service.wall)());
     let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, stage };
     let mut answer = HttpResponse::NotFound();
     heads::describe(&mut answer, subject, cache_status(&opened));
@@ -250,20 +242,6 @@ pub(super) async fn as_not_found(
         answer.headers_mut().remove(name);
     }
     Ok(Some(answer))
-}
-
-/// Opens the winner of a blob; `None` if the blob is unknown here or deleted.
-pub(super) async fn open_winner(
-    request: &HttpRequest,
-    context: &Context,
-    blob: BlobId,
-) -> Result<Option<(VersionId, Payload, Opened)>, Fault> {
-    let Some((record, moment)) = context.store.moment(blob)? else { return Ok(None) };
-    let Some((version, payload)) = record.winner().and_then(|winner| Some((winner.id(), winner.content.payload()?))) else {
-        return Ok(None);
-    };
-    let opened = open(request, context, (blob, version), payload, moment.payload(payload.hash)?, 0).await?;
-    Ok(Some((version, payload.clone(), opened)))
 }
 
 /// Adds the older digest field, for clients that do not know `Repr-Digest`.
@@ -278,48 +256,8 @@ pub(super) fn is_set(value: &str) -> bool {
     !matches!(value, "0" | "false" | "no")
 }
 
-/// Opens the payload of a version, of which the store has `here`. Reads it at its holders if this node has no room,
-/// or its object store fails.
-pub(crate) async fn open(
-    request: &HttpRequest,
-    context: &Context,
-    (blob, version): (BlobId, VersionId),
-    payload: &Payload,
-    here: Option<PayloadReader>,
-    from: u64,
-) -> Result<Opened, Fault> {
-    let pass_on = async |holders| {
-        let peers = request.app_data::<Data<Peers>>().ok_or(Fault::NoRoom)?.get_ref().clone();
-        let head = peers::head(&context.store, &context.settings.cluster);
-        let relay = Relay { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size };
-        Ok(context.blobs.pass_on(relay, from).await?)
-    };
-    if here.is_none()
-        && let Some(holders) = context.driver.likely_holders(payload.hash, payload.size, version.origin).await?
-    {
-        if context.store.may_cache(payload.size)
-            && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_PATIENCE, context.blobs.open(blob, payload, None, from)).await
-        {
-            return Ok(opened);
-        }
-        if let Ok(opened) = pass_on(holders).await {
-            return Ok(opened);
-        }
-    }
-    match context.blobs.open(blob, payload, here, from).await {
-        Err(blobs::BlobFault::NoRoom) => {}
-        Err(blobs::BlobFault::VaultAway) => {
-            let (mut holders, me) = (context.driver.holders(blob).await?.ok_or(Fault::VaultAway)?.holders, context.store.identity().id);
-            holders.retain(|holder| holder.id != me);
-            return pass_on(holders).await.or(Err(Fault::VaultAway));
-        }
-        opened => return Ok(opened?),
-    }
-    pass_on(context.driver.holders(blob).await?.filter(|found| found.version == version).ok_or(Fault::NoRoom)?.holders).await
-}
-
 /// The requested parts; none if the client gets the whole. `dated` is the payload's strong date.
-fn parts_of(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -> Result<Vec<Range<u64>>, Fault> {
+fn parts_of(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -> Result<Vec<Range<u64>>, Error> {
     let Some(value) = headers.get(header::RANGE).and_then(|value| value.to_str().ok()) else { return Ok(Vec::new()) };
     if !conditional::if_range_holds(headers, payload.hash, dated) {
         return Ok(Vec::new());
@@ -332,7 +270,7 @@ fn parts_of(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -
             Ok(Vec::new())
         }
         Selection::Parts(parts) => Ok(parts),
-        Selection::Unsatisfiable => Err(Fault::Range(payload.size)),
+        Selection::Unsatisfiable => Err(Error::Range(payload.size)),
     }
 }
 
@@ -357,8 +295,8 @@ fn body(opened: &Opened, part: Range<u64>) -> BoxBody {
     }
 }
 
-fn head(request: &HttpRequest, context: &Context, subject: Subject<'_>, started: Instant) -> Result<HttpResponse, Fault> {
-    let hit = context.store.holds(subject.payload.hash)?;
+fn head(request: &HttpRequest, service: &Service, subject: Subject<'_>, started: Instant) -> Result<HttpResponse, Error> {
+    let hit = service.store.holds(subject.payload.hash)?;
     let mut answer = HttpResponse::Ok();
     heads::describe(&mut answer, subject, HeaderValue::from_static(if hit { HIT } else { MISS }));
     answer_digest(&mut answer, request, subject.payload);

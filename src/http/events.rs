@@ -1,14 +1,15 @@
 //! Changes at this node as server-sent events. They are hints for live views; the other routes give the present state.
 
+use super::State;
+use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_server::events::Event;
-use gossip_cdn_server::problem::Problem;
 use serde::Serialize;
 
-use super::Context;
 use super::auth::Watched;
 use gossip_cdn_runtime::driver::Change;
+use gossip_cdn_service::Service;
 
 /// The data of an event. An event has the name of its schema, in lower case.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -57,8 +58,8 @@ pub(super) enum Shown {
         of its blob. If a reader falls 4096 events behind or reads nothing for ten seconds, it gets the event dropped, with the reason, \
         and the stream ends.")))]
 #[get("/events")]
-pub(super) async fn events(request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    Ok(context.streams.open(Watched::new(context.driver.changes().listen(event), &request, &context)))
+pub(super) async fn events(request: HttpRequest, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    Ok(state.streams.open(Watched::new(service.driver.changes().listen(event), &request, &service)))
 }
 
 fn event(change: &Change) -> Event {

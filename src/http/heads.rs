@@ -9,8 +9,8 @@ use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 
 use super::digests;
 use super::disposition::{self, readable};
-use super::media::BYTES;
 use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::media::BYTES;
 
 /// The headers that a script of another origin may read.
 pub(super) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \

@@ -1,20 +1,20 @@
 //! The holders of a blob's payload, and the blob's link as a QR code.
 
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_server::problem::Problem;
 use qrcode::QrCode;
 use qrcode::render::svg;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Context;
 use super::auth::MayRead;
 use super::auth::share_of;
-use super::errors::Fault;
 use super::links::origin_of;
 use gossip_cdn_schema::links::link;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// The nodes that hold the winner's payload durably.
 #[derive(Debug, Serialize, ToSchema)]
@@ -48,10 +48,10 @@ struct Holder {
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/holders")]
-pub(super) async fn holders(_may: MayRead, blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let blob = live(&context, *blob).await?;
-    let found = context.driver.holders(blob).await.map_err(Fault::from)?.ok_or(Fault::Unknown)?;
-    let copies = context.driver.look(|node, _| node.settings().copies.number()).await.map_err(Fault::from)?;
+pub(super) async fn holders(_may: MayRead, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let blob = live(&service, *blob).await?;
+    let found = service.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
+    let copies = service.replication_factor().await?;
     let answer = HoldersShown {
         id: blob.to_string(),
         version: found.version.to_string(),
@@ -69,10 +69,10 @@ pub(super) async fn holders(_may: MayRead, blob: ReqData<BlobId>, context: Data<
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/qr")]
-pub(super) async fn qr(request: HttpRequest, blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let blob = live(&context, *blob).await?;
-    let query = share_of(&request).map_err(Fault::from)?.map(|share| format!("?{share}")).unwrap_or_default();
-    let code = QrCode::new(link(&origin_of(&request, &context.settings), blob, None) + &query).map_err(Problem::internal)?;
+pub(super) async fn qr(request: HttpRequest, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let blob = live(&service, *blob).await?;
+    let query = share_of(&request)?.map(|share| format!("?{share}")).unwrap_or_default();
+    let code = QrCode::new(link(&origin_of(&request, &service.settings), blob, None) + &query).map_err(Error::internal)?;
     let image = code.render::<svg::Color<'_>>().min_dimensions(256, 256).build();
     Ok(HttpResponse::Ok()
         .content_type("image/svg+xml")
@@ -83,8 +83,8 @@ pub(super) async fn qr(request: HttpRequest, blob: ReqData<BlobId>, context: Dat
 }
 
 /// The id of a blob, if it is live.
-async fn live(context: &Context, blob: BlobId) -> Result<BlobId, Fault> {
-    let record = context.blobs.record(blob).await?.unwrap_or_default();
-    let winner = record.winner().ok_or(Fault::Unknown)?;
-    if winner.content.payload().is_some() { Ok(blob) } else { Err(Fault::Deleted(winner.id())) }
+async fn live(service: &Service, blob: BlobId) -> Result<BlobId, Error> {
+    let record = service.blobs.record(blob).await?.unwrap_or_default();
+    let winner = record.winner().ok_or(Error::UnknownBlob)?;
+    if winner.content.payload().is_some() { Ok(blob) } else { Err(Error::Deleted(winner.id())) }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpResponse, post};
 use gossip_cdn_protocol::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
@@ -10,13 +11,13 @@ use gossip_cdn_protocol::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::clock;
-use gossip_cdn_server::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Context;
 use super::auth::MayAdmin;
-use super::errors::Fault;
+use super::errors::{self};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// How long an invitation lasts if the request does not say.
 const USUAL: Duration = Duration::from_secs(24 * 3600);
@@ -63,15 +64,15 @@ struct KeyBackup {
     (status = 403, description = "The token lacks the admin right", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/invitations")]
-pub(super) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let (nodes, span) = (query.nodes.unwrap_or(1), query.seconds.map_or(USUAL, Duration::from_secs));
     if nodes == 0 || span.is_zero() || span > LONGEST {
-        return Err(Fault::Bad("bad-invitation", "nodes must be at least 1, and seconds 1 to ten years.".to_owned()).into());
+        return Err(Error::Invalid("bad-invitation", "nodes must be at least 1, and seconds 1 to ten years.".to_owned()).into());
     }
-    let (key, members) = (owner_key(&context)?, members(&context).await?);
-    let now = (context.wall)();
+    let (key, members) = (owner_key(&service)?, members(&service).await?);
+    let now = (service.wall)();
     let until = WallTime(now.0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)));
-    let seed = clock::entropy().map_err(Problem::internal)?;
+    let seed = clock::entropy().map_err(Error::internal)?;
     // A newcomer believes the first list of members that it gets, so it must get it from a node that it will trust.
     let is_trusted = |member: &&Member| members.first().is_some_and(|me| [me.owner(), OwnerId::FOUNDER].contains(&member.owner()));
     let entrances = entrances(members.iter().filter(is_trusted));
@@ -79,9 +80,11 @@ pub(super) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, contex
         None if !query.vote => key.invite(seed, until, nodes, entrances),
         Some(name) if nodes == 1 => {
             let invited = key.invite_guest(seed, until, new_guest(name, query.vote, &members)?, entrances);
-            invited.ok_or(Fault::OtherOwner("Only the founder invites other owners."))?
+            invited.ok_or(Error::OtherOwner("Only the founder invites other owners."))?
         }
-        None | Some(_) => return Err(Fault::Bad("bad-invitation", "vote goes with owner, and nodes does not.".to_owned()).into()),
+        None | Some(_) => {
+            return Err(Error::Invalid("bad-invitation", "vote requires owner, and nodes cannot be combined with owner.".to_owned()).into());
+        }
     };
     let shown = InvitationShown { invitation: invitation.to_string(), nodes, until: rfc3339(until) };
     Ok(HttpResponse::Created().insert_header(("Cache-Control", "no-store")).json(shown))
@@ -95,11 +98,11 @@ pub(super) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, contex
     (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or is the member itself", content_type = "application/problem+json")))]
 #[post("/members/{id}/expel")]
-pub(super) async fn expel(_may: MayAdmin, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let id: NodeId = id.parse().map_err(Fault::from)?;
-    let (key, members) = (owner_key(&context)?, members(&context).await?);
-    let member = members.iter().find(|member| member.id == id).ok_or(Fault::UnknownMember(id))?;
-    put_out(&context, &key, member, Scope::Node).await?;
+pub(super) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let id: NodeId = id.parse()?;
+    let (key, members) = (owner_key(&service)?, members(&service).await?);
+    let member = members.iter().find(|member| member.id == id).ok_or_else(|| errors::unknown_member(id))?;
+    put_out(&service, &key, member, Scope::Node).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -112,15 +115,17 @@ pub(super) async fn expel(_may: MayAdmin, id: Path<String>, context: Data<Contex
     (status = 403, description = "This node does not belong to the founder", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/owners/{name}/expel")]
-pub(super) async fn expel_owner(_may: MayAdmin, name: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let (key, members) = (owner_key(&context)?, members(&context).await?);
+pub(super) async fn expel_owner(_may: MayAdmin, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let (key, members) = (owner_key(&service)?, members(&service).await?);
     // Two invitations for one name make two guests.
     let guests: BTreeMap<_, _> = members.iter().filter(|member| is_of(member, &name)).map(|member| (member.owner(), member)).collect();
     if guests.is_empty() {
-        return Err(Fault::Bad("unknown-owner", "No guest has that name: `gossip-cdn members` lists nodes and owners.".to_owned()).into());
+        return Err(
+            Error::Invalid("unknown-owner", "No guest has that name: `gossip-cdn members` lists nodes and owners.".to_owned()).into()
+        );
     }
     for member in guests.values() {
-        put_out(&context, &key, member, Scope::Owner).await?;
+        put_out(&service, &key, member, Scope::Owner).await?;
     }
     Ok(HttpResponse::NoContent().finish())
 }
@@ -130,29 +135,29 @@ pub(super) async fn expel_owner(_may: MayAdmin, name: Path<String>, context: Dat
     (status = 200, description = "The key", body = KeyBackup),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/key/backup")]
-pub(super) async fn back_up(_may: MayAdmin, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn back_up(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
-    let key = owner_key(&context)?.backup(entrances(members(&context).await?.iter())).to_string();
+    let key = owner_key(&service)?.backup(entrances(members(&service).await?.iter())).to_string();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(KeyBackup { key }))
 }
 
-async fn put_out(context: &Context, key: &OwnerKey, member: &Member, scope: Scope) -> Result<Member, Fault> {
-    context.driver.expel(member.id, key.expel(member, scope)).await?.map_err(|fault| Fault::of_forgetting(fault, member.id))
+async fn put_out(service: &Service, key: &OwnerKey, member: &Member, scope: Scope) -> Result<Member, Error> {
+    service.driver.expel(member.id, key.expel(member, scope)).await?.map_err(|error| errors::of_removal(error, member.id))
 }
 
 /// A guest of that name, with a number that no owner has.
-fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, Problem> {
-    let bad = |detail: String| Err(Fault::Bad("bad-owner", detail).into());
+fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, HttpError> {
+    let bad = |detail: String| Err(Error::Invalid("bad-owner", detail).into());
     if !owner::is_name(name) {
         return bad(format!(
-            "The name of a guest has up to {MAX_NAME} small letters, digits and hyphens, a letter first, and is not founder."
+            "The name of a guest has up to {MAX_NAME} lowercase letters, digits and hyphens, a letter first, and is not founder."
         ));
     }
     if members.iter().any(|member| is_of(member, name) && !member.is_expelled()) {
-        return bad(format!("{name} is in the network already, and invites further nodes at the first of them."));
+        return bad(format!("{name} is in the network already, and invites more nodes at its own first node."));
     }
     loop {
-        let [a, b, c, d, ..]: [u8; 32] = clock::entropy().map_err(Problem::internal)?;
+        let [a, b, c, d, ..]: [u8; 32] = clock::entropy().map_err(Error::internal)?;
         let id = OwnerId(u32::from_be_bytes([a, b, c, d]));
         if members.iter().all(|member| member.owner() != id) {
             return Ok(Guest { id, name: name.to_owned(), votes });
@@ -164,13 +169,15 @@ fn is_of(member: &Member, guest: &str) -> bool {
     member.charter().is_some_and(|charter| charter.guest.name == guest)
 }
 
-fn owner_key(context: &Context) -> Result<OwnerKey, Fault> {
-    context.store.identity().papers.and_then(|papers| papers.owner_key()).ok_or(Fault::NoOwnerKey)
+fn owner_key(service: &Service) -> Result<OwnerKey, Error> {
+    let why = "Only a node that holds its owner's key can do that: the one that was started with --closed, a guest's first node, or one \
+               that joined with the output of `gossip-cdn key backup`. An open network needs no invitations.";
+    service.store.identity().papers.and_then(|papers| papers.owner_key()).ok_or_else(|| Error::Conflict("no-owner-key", why.to_owned()))
 }
 
 /// All members, this node first.
-async fn members(context: &Context) -> Result<Vec<Member>, Fault> {
-    Ok(context.driver.members().await?.into_iter().map(|view| view.member).collect())
+async fn members(service: &Service) -> Result<Vec<Member>, Error> {
+    Ok(service.driver.members().await?.into_iter().map(|view| view.member).collect())
 }
 
 /// Where a new node finds the first of these members.

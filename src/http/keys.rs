@@ -9,8 +9,8 @@ use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_schema::keys::split;
 use percent_encoding::percent_decode_str;
 
-use super::Context;
-use super::errors::Fault;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// The key or folder that a request names.
 #[derive(Debug, Clone)]
@@ -23,18 +23,18 @@ pub(super) struct KeyPath {
 
 impl KeyPath {
     /// Takes a key as a path has it.
-    pub(super) fn new(owner: OwnerId, bucket: &str, escaped: &str) -> Result<Self, Fault> {
-        let not_text = |_| Fault::Bad("bad-path", "A key must be text in UTF-8.".to_owned());
+    pub(super) fn new(owner: OwnerId, bucket: &str, escaped: &str) -> Result<Self, Error> {
+        let not_text = |_| Error::Invalid("bad-path", "A key must be text in UTF-8.".to_owned());
         let key = percent_decode_str(escaped).decode_utf8().map_err(not_text)?.into_owned();
         Ok(Self { owner, bucket: bucket_name(bucket)?.to_owned(), key })
     }
 
     /// Reads the path of a request; `None` if it leads into no bucket.
-    pub(super) async fn of(request: &HttpRequest, context: &Context) -> Result<Option<Self>, Fault> {
+    pub(super) async fn of(request: &HttpRequest, service: &Service) -> Result<Option<Self>, Error> {
         let Some((owner, bucket, key)) = split(request.path()) else { return Ok(None) };
         let owner = match owner {
-            Some(name) => owner_named(context, name.to_owned()).await?,
-            None => context.buckets.owner,
+            Some(name) => service.owner_named(name.to_owned()).await?,
+            None => service.buckets.owner,
         };
         Self::new(owner, bucket, key).map(Some)
     }
@@ -49,17 +49,9 @@ impl KeyPath {
     }
 }
 
-async fn owner_named(context: &Context, name: String) -> Result<OwnerId, Fault> {
-    let found = context.driver.look(move |node, _| {
-        let mut members = node.membership().others().map(|(member, _)| member).chain([node.membership().me()]);
-        members.find(|member| !member.is_expelled() && member.owner_name() == Some(&name)).map(|member| member.owner())
-    });
-    found.await?.ok_or(Fault::UnknownPath)
-}
-
 /// Refuses a name that no bucket can have.
-pub(super) fn bucket_name(name: &str) -> Result<&str, Fault> {
-    if is_bucket_name(name) { Ok(name) } else { Err(Fault::Bad("bad-bucket", format!("Choose another name: {}.", BadObject::Bucket))) }
+pub(super) fn bucket_name(name: &str) -> Result<&str, Error> {
+    if is_bucket_name(name) { Ok(name) } else { Err(Error::Invalid("bad-bucket", format!("Choose another name: {}.", BadObject::Bucket))) }
 }
 
 #[cfg(test)]

@@ -6,12 +6,9 @@
 use actix_web::HttpRequest;
 use actix_web::http::header;
 use gossip_cdn_protocol::member::is_base_url;
+use gossip_cdn_server::transport::Encrypted;
 
-use super::Settings;
-
-/// The client has connected by TLS.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Encrypted;
+use gossip_cdn_service::Settings;
 
 /// The base URL of links: the public one if the operator set it, else the one that the client uses, else the node's own
 /// address.

@@ -1,20 +1,19 @@
 //! Lists of blobs, in the orders that have an index.
 
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Record, WallTime};
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{ListQuery, Order, Which};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Context;
-use super::auth::is_foreign_object;
 use super::described::Described;
 use super::download::is_set;
-use super::errors::Fault;
 use super::links::origin_of;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// Entries of a page by default.
 const LIMIT: usize = 100;
@@ -55,22 +54,22 @@ pub(super) struct Page {
 #[utoipa::path(tag = "blobs", params(ListParams), responses((status = 200, description = "A page of blobs", body = Page),
     (status = 400, description = "Unknown order, or a cursor of another list", content_type = "application/problem+json")))]
 #[get("/blobs")]
-pub(super) async fn list(request: HttpRequest, wish: Query<ListParams>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn list(request: HttpRequest, wish: Query<ListParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let is_counted = wish.copies.as_deref().is_some_and(is_set);
     let query = query(wish.into_inner())?;
-    let page = context.store.list(&query).map_err(Fault::from)?;
-    let (origin, now) = (origin_of(&request, &context.settings), (context.wall)());
-    let shown = page.entries.iter().filter(|(blob, _)| !is_foreign_object(&context, *blob));
+    let page = service.store.list(&query)?;
+    let (origin, now) = (origin_of(&request, &service.settings), (service.wall)());
+    let shown = page.entries.iter().filter(|(blob, _)| !service.is_foreign_object(*blob));
     let mut blobs: Vec<_> = shown.clone().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
     if is_counted {
         let named = |(blob, record): &(BlobId, Record)| {
             record.winner()?.content.payload().map(|payload| Missing {
                 hash: payload.hash,
                 size: payload.size,
-                key: context.store.key(*blob),
+                key: service.store.key(*blob),
             })
         };
-        let counts = context.driver.count(&Vec::from_iter(shown.filter_map(named))).await.map_err(Fault::from)?;
+        let counts = service.driver.count(&Vec::from_iter(shown.filter_map(named))).await?;
         blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts).for_each(|(blob, count)| blob.copies = Some(count));
     }
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
@@ -82,8 +81,8 @@ pub(super) fn describe(origin: &str, blob: BlobId, record: &Record, now: WallTim
     Some(Described::new(origin, blob, winner.id(), winner.content.payload(), now).conflict(record.versions().len() > 1))
 }
 
-fn query(wish: ListParams) -> Result<ListQuery, Fault> {
-    let bad = |detail: &str| Err(Fault::Bad("bad-query", detail.to_owned()));
+fn query(wish: ListParams) -> Result<ListQuery, Error> {
+    let bad = |detail: &str| Err(Error::Invalid("bad-query", detail.to_owned()));
     let set = |flag: &Option<String>| flag.as_deref().is_some_and(is_set);
     let which = match (set(&wish.deleted), set(&wish.conflicts)) {
         (false, false) => Which::Live,
@@ -108,9 +107,9 @@ fn query(wish: ListParams) -> Result<ListQuery, Fault> {
 }
 
 /// How many entries a page has if the client asks for so many.
-pub(super) fn page_limit(wish: Option<usize>) -> Result<usize, Fault> {
+pub(super) fn page_limit(wish: Option<usize>) -> Result<usize, Error> {
     match wish.unwrap_or(LIMIT) {
-        0 => Err(Fault::Bad("bad-query", "limit must be at least 1.".to_owned())),
+        0 => Err(Error::Invalid("bad-query", "limit must be at least 1.".to_owned())),
         limit => Ok(limit.min(MAX_LIMIT)),
     }
 }

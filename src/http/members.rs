@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::http::errors::HttpError;
 use actix_web::http::header;
 use actix_web::web::{Data, Json, Path};
 use actix_web::{HttpResponse, delete, get, post};
@@ -9,14 +10,14 @@ use gossip_cdn_protocol::io::{CallFault, MemberView};
 use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_protocol::{NodeId, WallTime, admission};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Context;
 use super::auth::MayAdmin;
-use super::errors::Fault;
+use super::errors::{self};
 use super::network::before;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// The members.
 #[derive(Debug, Serialize, ToSchema)]
@@ -63,9 +64,9 @@ pub(super) struct Introduction {
 /// Lists the members this node knows, itself included.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
 #[get("/members")]
-pub(super) async fn members(context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let now = (context.wall)();
-    let members = context.driver.members().await.map_err(Fault::from)?;
+pub(super) async fn members(service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let now = (service.wall)();
+    let members = service.driver.members().await?;
     let overbooked = admission::overbooked(members.iter().map(|view| &view.member));
     let members = members.iter().map(|view| MemberShown { overbooked: overbooked.contains(&view.member.id), ..shown(view, now) }).collect();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(Members { members }))
@@ -78,25 +79,25 @@ pub(super) async fn members(context: Data<Context>) -> Result<HttpResponse, Prob
     (status = 400, description = "Not a base URL, or the server there is not a node", content_type = "application/problem+json"),
     (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json")))]
 #[post("/members")]
-pub(super) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let given = introduction.into_inner().address;
     let address = given.strip_suffix('/').unwrap_or(&given).to_owned();
     if !is_base_url(&address) {
         let detail = "address must be a base URL: http:// or https://, host and port, such as http://127.0.0.1:7702.";
-        return Err(Fault::Bad("bad-address", detail.to_owned()).into());
+        return Err(Error::Invalid("bad-address", detail.to_owned()).into());
     }
-    match context.driver.introduce(address.clone()).await.map_err(Fault::from)? {
+    match service.driver.introduce(address.clone()).await? {
         Ok(member) => {
             let view = MemberView { member, is_self: false, last_heard: Some(Duration::ZERO) };
-            Ok(HttpResponse::Ok().json(shown(&view, (context.wall)())))
+            Ok(HttpResponse::Ok().json(shown(&view, (service.wall)())))
         }
         Err(CallFault::Unreachable | CallFault::AnotherNode(_) | CallFault::Busy) => {
             Ok(HttpResponse::Accepted().insert_header((header::RETRY_AFTER, "5")).json(serde_json::json!({ "address": address })))
         }
-        Err(CallFault::Refused(why)) => Err(Fault::OtherCluster(why).into()),
+        Err(CallFault::Refused(why)) => Err(Error::Conflict("other-cluster", format!("The node cannot be introduced: {why}.")).into()),
         Err(CallFault::Malformed(why)) => {
-            let problem = Problem::from(Fault::Bad("no-node", format!("The server at {address} is not a Gossip CDN node.")));
-            Err(problem.private(why))
+            let problem = errors::problem(&Error::Invalid("no-node", format!("The server at {address} is not a Gossip CDN node.")));
+            Err(HttpError(problem.private(why)))
         }
     }
 }
@@ -110,10 +111,10 @@ pub(super) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, 
     (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
     (status = 409, description = "The member is alive or suspect, or is this node", content_type = "application/problem+json")))]
 #[delete("/members/{id}")]
-pub(super) async fn forget(_may: MayAdmin, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let id = id.parse::<NodeId>().map_err(Fault::from)?;
-    let forgotten = context.driver.forget(id).await.map_err(Fault::from)?;
-    forgotten.map_err(|fault| Fault::of_forgetting(fault, id))?;
+pub(super) async fn forget(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let id = id.parse::<NodeId>()?;
+    let forgotten = service.driver.forget(id).await?;
+    forgotten.map_err(|error| errors::of_removal(error, id))?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -9,19 +9,19 @@
 
 use std::collections::VecDeque;
 
+use super::State;
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_server::events::{Event, Next, Source};
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::Store;
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use super::Context;
 use super::auth::Watched;
-use super::errors::Fault;
 use super::messages::{MessageShown, index_of};
+use gossip_cdn_service::Service;
 
 /// Messages read from the store at a time. A stalled reader keeps them in memory, at most a megabyte.
 const PAGE: usize = 16;
@@ -41,16 +41,21 @@ pub(super) struct Start {
         body = String, content_type = "text/event-stream"),
         (status = 400, description = "Not a cursor, or one of another node", content_type = "application/problem+json")))]
 #[get("/messages/stream")]
-pub(super) async fn follow(request: HttpRequest, start: Query<Start>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let me = context.store.identity().id;
+pub(super) async fn follow(
+    request: HttpRequest,
+    start: Query<Start>,
+    service: Data<Service>,
+    state: Data<State>,
+) -> Result<HttpResponse, HttpError> {
+    let me = service.store.identity().id;
     let seen = request.headers().get("last-event-id").and_then(|value| value.to_str().ok()).map(ToOwned::to_owned);
     let after = match seen.or_else(|| start.after.clone()) {
         Some(start) if start == "0" => 0,
         Some(start) => index_of(&start, me)?,
-        None => context.driver.history().await.map_err(Fault::from)?.map_or(0, |history| history.size().messages),
+        None => service.driver.history().await?.map_or(0, |history| history.size().messages),
     };
-    let history = Following { store: context.store.clone(), delivered: context.driver.delivered(), me, after, page: VecDeque::new() };
-    Ok(context.streams.open(Watched::new(history, &request, &context)))
+    let history = Following { store: service.store.clone(), delivered: service.driver.delivered(), me, after, page: VecDeque::new() };
+    Ok(state.streams.open(Watched::new(history, &request, &service)))
 }
 
 /// The history after a cursor.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::http::errors::HttpError;
 use actix_web::http::{StatusCode, header};
 use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post, put};
@@ -17,20 +18,21 @@ use gossip_cdn_protocol::history::disk::{Order, Place};
 use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY, Message, MessageId};
 use gossip_cdn_protocol::io::{AdoptFault, Say, Standing};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::problem::Problem;
+use gossip_cdn_service::auth::UploadQuota;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Context;
-use super::auth::{Allowance, MayAdmin, MayWrite};
+use super::auth::{self, MayAdmin, MayWrite};
 use super::body;
-use super::errors::{Fault, refuse_upload};
-use super::media::media_type;
+use super::errors::{self, refuse_upload};
 use super::upload::{content_length, content_type};
 use gossip_cdn_protocol::Store as _;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::body::Body as Incoming;
 use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::media::media_type;
 use gossip_cdn_store::History;
 
 /// Messages of a page by default.
@@ -164,14 +166,14 @@ fn cursor(index: u64, me: NodeId) -> String {
 }
 
 /// The index in a cursor of this node.
-pub(super) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Fault> {
-    let bad = || Fault::Bad("bad-cursor", "This is not a cursor of a message history.".to_owned());
+pub(super) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
+    let bad = || Error::Invalid("bad-cursor", "This is not a cursor of a message history.".to_owned());
     let (index, node) = cursor.split_once('.').ok_or_else(bad)?;
     let (index, node) = (index.parse().map_err(|_| bad())?, node.parse::<NodeId>().map_err(|_| bad())?);
     if node == me {
         return Ok(index);
     }
-    Err(Fault::Bad("bad-cursor", format!("The cursor belongs to node {node}, but this is node {me}, which has its own order.")))
+    Err(Error::Invalid("bad-cursor", format!("The cursor belongs to node {node}, but this is node {me}, which has its own order.")))
 }
 
 /// Takes a message into the history.
@@ -187,29 +189,29 @@ pub(super) async fn say(
     request: HttpRequest,
     manner: Query<Manner>,
     body: Payload,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let declared = content_type(request.headers())?.filter(|declared| essence(declared) != "application/x-www-form-urlencoded");
     let media_type = declared.map_or_else(|| Ok("text/plain; charset=utf-8".to_owned()), |declared| media_type(Some(declared), None))?;
     let (channel, wait) = understand(&manner)?;
     if content_length(request.headers()).is_some_and(|length| length > MAX_BODY as u64) {
-        return Err(Fault::MessageTooLarge.into());
+        return Err(Error::MessageTooLarge.into());
     }
-    let patience = context.settings.patience;
-    let mut allowance = Allowance::of(&request, &context, 0).await?;
+    let patience = service.settings.patience;
+    let mut quota = UploadQuota::of(&auth::principal(&request), &service, 0).await?;
     let incoming = Incoming::new(body, patience);
     let body = match read(incoming.clone(), patience).await {
-        Ok(body) => Body::of(allowance.take(body)?),
-        Err(fault) => return Ok(refuse_upload(&request, fault, incoming)),
+        Ok(body) => Body::of(quota.take(body)?),
+        Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
     if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
-        return Err(Fault::Bad("not-text", format!("The body is not UTF-8, but {media_type} is text.")).into());
+        return Err(Error::Invalid("not-text", format!("The body is not UTF-8, but {media_type} is text.")).into());
     }
-    if !context.store.has_room(0) {
-        return Err(Fault::DiskFull.into());
+    if !service.store.has_room(0) {
+        return Err(Error::DiskFull.into());
     }
-    allowance.charge(&context).await?;
-    let said = context.driver.say(Say { channel, media_type, body, wait }).await.map_err(Fault::of_saying)?;
+    quota.charge(&service).await?;
+    let said = service.driver.say(Say { channel, media_type, body, wait }).await.map_err(errors::of_message)?;
     let (delivered, order) = match said.standing {
         Standing::Pending => (false, None),
         Standing::Ordered(order) => (true, Some(order)),
@@ -221,8 +223,8 @@ pub(super) async fn say(
         .json(Taken::new(said.id, delivered, order)))
 }
 
-fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Fault> {
-    let bad = |detail: &str| Err(Fault::Bad("bad-query", detail.to_owned()));
+fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
+    let bad = |detail: &str| Err(Error::Invalid("bad-query", detail.to_owned()));
     let channel = match manner.channel.as_deref() {
         None | Some("causal") => Channel::Causal,
         Some("ordered") => Channel::Ordered,
@@ -246,12 +248,12 @@ fn claims_text(media_type: &str) -> bool {
     essence.starts_with("text/") || essence == "application/json" || essence.ends_with("+json")
 }
 
-async fn read(mut incoming: Incoming, patience: Patience) -> Result<Vec<u8>, Fault> {
+async fn read(mut incoming: Incoming, patience: Patience) -> Result<Vec<u8>, Error> {
     let mut body = Vec::new();
     while let Some(chunk) = incoming.next().await {
         let chunk = chunk.map_err(|error| body::cut(error, patience))?;
         if body.len() + chunk.len() > MAX_BODY {
-            return Err(Fault::MessageTooLarge);
+            return Err(Error::MessageTooLarge);
         }
         body.extend_from_slice(&chunk);
     }
@@ -262,17 +264,17 @@ async fn read(mut incoming: Incoming, patience: Patience) -> Result<Vec<u8>, Fau
 #[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page", body = HistoryPage),
     (status = 400, description = "Not a cursor, or one of another node", content_type = "application/problem+json")))]
 #[get("/messages")]
-pub(super) async fn list(wish: Query<HistoryParams>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let told = context.driver.status().await.map_err(Fault::from)?;
+pub(super) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let told = service.driver.status().await?;
     let limit = match wish.limit.unwrap_or(LIMIT) {
-        0 => return Err(Fault::Bad("bad-query", "limit must be at least 1.".to_owned()).into()),
+        0 => return Err(Error::Invalid("bad-query", "limit must be at least 1.".to_owned()).into()),
         limit => limit.min(MAX_LIMIT),
     };
-    let history = context.driver.history().await.map_err(Fault::from)?;
+    let history = service.driver.history().await?;
     let (messages, next) = match wish.status.as_deref() {
         None | Some("delivered") => delivered(history.as_ref(), wish.after.as_deref(), limit, told.id)?,
-        Some("pending") => pending(&context, wish.after.as_deref(), limit, told.id).await?,
-        Some(_) => return Err(Fault::Bad("bad-query", "status must be pending or delivered.".to_owned()).into()),
+        Some("pending") => pending(&service, wish.after.as_deref(), limit, told.id).await?,
+        Some(_) => return Err(Error::Invalid("bad-query", "status must be pending or delivered.".to_owned()).into()),
     };
     let page = HistoryPage { messages, next, synchronised: told.history.synchronised };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(page))
@@ -280,7 +282,7 @@ pub(super) async fn list(wish: Query<HistoryParams>, context: Data<Context>) -> 
 
 type PageOf = (Vec<MessageShown>, Option<String>);
 
-fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Fault> {
+fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Error> {
     let after = after.map_or(Ok(0), |after| index_of(after, me))?;
     let Some(history) = history else { return Ok((vec![], None)) };
     let page = history.page(after, limit)?;
@@ -295,10 +297,10 @@ fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: N
     ))
 }
 
-async fn pending(context: &Context, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Fault> {
+async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Error> {
     let after = after.map(str::parse::<MessageId>).transpose()?;
     // Ask the core, not the store: an ordered message of another node waits in memory only.
-    let page = context.driver.undelivered(after, limit).await?;
+    let page = service.driver.undelivered(after, limit).await?;
     let next = page.last().map(|message| message.id.to_string());
     Ok((page.into_iter().filter(|message| !message.is_internal()).map(|message| MessageShown::new(message, None, me)).collect(), next))
 }
@@ -309,16 +311,18 @@ async fn pending(context: &Context, after: Option<&str>, limit: usize, me: NodeI
     (status = 400, description = "Not a message's name", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
 #[get("/messages/{id}")]
-pub(super) async fn one(id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let id = id.parse::<MessageId>().map_err(Fault::from)?;
-    let me = context.store.identity().id;
+pub(super) async fn one(id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let id = id.parse::<MessageId>()?;
+    let me = service.store.identity().id;
     // Look for a pending message first: if it is delivered meanwhile, the history has it.
     let before = MessageId { sequence: id.sequence.saturating_sub(1), ..id };
-    let undelivered = context.driver.undelivered(Some(before), 1).await.map_err(Fault::from)?.pop().filter(|message| message.id == id);
-    let history = context.driver.history().await.map_err(Fault::from)?;
-    let found = history.map(|history| history.find(id)).transpose().map_err(Fault::from)?.flatten();
+    let undelivered = service.driver.undelivered(Some(before), 1).await?.pop().filter(|message| message.id == id);
+    let history = service.driver.history().await?;
+    let found = history.map(|history| history.find(id)).transpose()?.flatten();
     let found = found.or(undelivered.map(|message| (message, None)));
-    let (message, place) = found.filter(|(message, _)| !message.is_internal()).ok_or(Fault::UnknownMessage(id))?;
+    let (message, place) = found
+        .filter(|(message, _)| !message.is_internal())
+        .ok_or_else(|| Error::NotFound("unknown-message", format!("This node knows no message {id}.")))?;
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(MessageShown::new(message, place, me)))
 }
 
@@ -331,12 +335,12 @@ pub(super) async fn one(id: Path<String>, context: Data<Context>) -> Result<Http
     (status = 404, description = "This node has met no node of that history", content_type = "application/problem+json"),
     (status = 409, description = "The node left that history before", content_type = "application/problem+json")))]
 #[put("/messages/history/{id}")]
-pub(super) async fn adopt(_may: MayAdmin, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let bad = |_| Fault::Bad("bad-name", "The id of a history is a GUID, as /status shows it.".to_owned());
+pub(super) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let bad = |_| Error::Invalid("bad-name", "The id of a history is a GUID, as /status shows it.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
-    match context.driver.adopt_history(id).await {
+    match service.driver.adopt_history(id).await {
         Ok(_) | Err(AdoptFault::Current) => Ok(HttpResponse::NoContent().finish()),
-        Err(fault) => Err(Fault::of_adopting(fault, id).into()),
+        Err(error) => Err(errors::of_adoption(error, id).into()),
     }
 }
 
@@ -348,7 +352,7 @@ mod tests {
     fn a_cursor_is_of_its_node_alone() {
         let (me, other) = (NodeId::from_public_key(&[1; 32]), NodeId::from_public_key(&[2; 32]));
         assert_eq!(index_of(&cursor(7, me), me).ok(), Some(7));
-        let Err(Fault::Bad(kind, detail)) = index_of(&cursor(7, other), me) else { panic!("taken") };
+        let Err(Error::Invalid(kind, detail)) = index_of(&cursor(7, other), me) else { panic!("taken") };
         assert!(kind == "bad-cursor" && detail.contains(&other.to_string()), "{detail}");
         for bad in ["", "7", "x.y", "-1.", &format!("x.{me}")] {
             assert!(index_of(bad, me).is_err(), "{bad}");

@@ -4,50 +4,51 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::State;
+use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::io::Status;
 use gossip_cdn_protocol::placement::layout::PlacementStatus;
 use gossip_cdn_server::exposition;
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{DamageCounts, Usage};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::errors::Fault;
-use super::{Context, status};
-use crate::blobs::Counts;
+use super::status;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::blobs::Counts;
 
 /// Shows metrics in the text format of Prometheus, or of OpenMetrics if the client asks for it.
 #[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
 #[get("/metrics")]
-pub(super) async fn metrics(request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let status = context.driver.status().await.map_err(Fault::from)?;
+pub(super) async fn metrics(request: HttpRequest, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    let status = service.driver.status().await?;
     let mut registry = Registry::with_prefix("gossip_cdn");
-    clients(&mut registry, &context);
-    let placement = context.driver.look(|node, _| node.placement()).await.map_err(Fault::from)?;
-    gauges(&mut registry, &context, &status, &placement, &context.store.usage());
-    counters(&mut registry, &context, &status);
-    misbehaviour(&mut registry, &context, &status);
-    exposition::respond(&request, &registry)
+    clients(&mut registry, &service, &state);
+    let placement = service.driver.placement().await?;
+    gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
+    counters(&mut registry, &service, &status);
+    misbehaviour(&mut registry, &state, &status);
+    exposition::respond(&request, &registry).map_err(HttpError)
 }
 
 /// The traffic between clients and this node.
-fn clients(registry: &mut Registry, context: &Context) {
-    let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes } = &*context.blobs.counts;
+fn clients(registry: &mut Registry, service: &Service, state: &State) {
+    let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes } = &*service.blobs.counts;
     registry.register("uploads", "Payloads published by clients", uploads.clone());
     registry.register_with_unit("uploaded", "Bytes of payloads published by clients", Unit::Bytes, uploaded_bytes.clone());
-    registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", context.bodies_stalled.clone());
+    registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", state.bodies_stalled.clone());
     registry.register("downloads", "Payloads, whole or in part, sent to clients", downloads.clone());
     registry.register("downloads_missed", "Downloads whose payload was not here when requested", downloads_missed.clone());
     registry.register_with_unit("downloaded", "Bytes of payloads sent to clients", Unit::Bytes, downloaded_bytes.clone());
 }
 
-fn gauges(registry: &mut Registry, context: &Context, status: &Status, placement: &PlacementStatus, usage: &Usage) {
-    let scrub = context.scrub.state();
+fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &Status, placement: &PlacementStatus, usage: &Usage) {
+    let scrub = state.scrub.state();
     let shown = [
         ("blobs", "Live blobs", usage.live_blobs),
         ("tombstones", "Deleted blobs", usage.tombstones),
@@ -55,9 +56,9 @@ fn gauges(registry: &mut Registry, context: &Context, status: &Status, placement
         ("payloads", "Payloads here", usage.payloads),
         ("payload_bytes", "Bytes of the payloads here", usage.payload_bytes),
         ("cache_bytes", "Bytes of the payloads here that are cache", usage.cached_bytes),
-        ("space_bytes", "Bytes that this node gives to payloads", context.store.space().given),
+        ("space_bytes", "Bytes that this node gives to payloads", service.store.space().given),
         ("object_store_unsent_bytes", "Bytes that wait to be sent to the object store", usage.vault.unwrap_or_default().unsent_bytes),
-        ("object_store_failing", "Whether requests to the object store fail", context.store.vault_fault().is_some().into()),
+        ("object_store_failing", "Whether requests to the object store fail", service.store.vault_fault().is_some().into()),
         ("payloads_short", "Payloads of this node with too few copies on live nodes", placement.short as u64),
         ("payloads_open", "Payloads that this node will fetch, let go of or count again", placement.open as u64),
         ("payloads_damaged", "Payloads that are missing because their copy here was damaged", usage.damaged),
@@ -74,10 +75,10 @@ fn gauges(registry: &mut Registry, context: &Context, status: &Status, placement
         ("payloads_wanted", "Payloads that this node needs and does not have yet", status.wanted as u64),
         ("members_live", "Live members that have answered this node, including itself", status.live_members as u64),
         ("local_health", "Factor on the timeouts for other nodes: 1 when well, 8 under strain", u64::from(status.local_health)),
-        ("uploads_running", "Uploads in progress", context.blobs.uploads_running() as u64),
+        ("uploads_running", "Uploads in progress", service.blobs.uploads_running() as u64),
         ("incarnation", "Incarnation of this node", status.incarnation),
-        ("store_ailing", "1 while the store cannot be written", u64::from(context.store.ailment().is_some())),
-        ("uptime_seconds", "Seconds since the start", context.started.elapsed().as_secs()),
+        ("store_ailing", "1 while the store cannot be written", u64::from(service.store.ailment().is_some())),
+        ("uptime_seconds", "Seconds since the start", state.started.elapsed().as_secs()),
     ];
     for (name, help, value) in shown {
         let gauge = Gauge::<u64, AtomicU64>::default();
@@ -87,11 +88,11 @@ fn gauges(registry: &mut Registry, context: &Context, status: &Status, placement
 }
 
 /// The counters of the core and the store.
-fn counters(registry: &mut Registry, context: &Context, status: &Status) {
-    let DamageCounts { payloads, replaced, records } = context.store.damage();
-    let (faults, reopenings) = context.store.faults();
+fn counters(registry: &mut Registry, service: &Service, status: &Status) {
+    let DamageCounts { payloads, replaced, records } = service.store.damage();
+    let (faults, reopenings) = service.store.faults();
     let of_store = [
-        ("commits", "Commits to the disk, each with an fsync", context.store.commits()),
+        ("commits", "Commits to the disk, each with an fsync", service.store.commits()),
         ("store_faults", "Times that the store failed because of the disk", faults),
         ("store_reopenings", "Times that the store was reopened after a failure", reopenings),
         ("payloads_found_damaged", "Copies of payloads found damaged", payloads),
@@ -99,7 +100,7 @@ fn counters(registry: &mut Registry, context: &Context, status: &Status) {
         ("records_found_damaged", "Records whose row was damaged at the start", records),
     ];
     let of_core = status::named(&status.counters).into_iter().map(|(name, value)| (name, "Counted by the core, as in /status", value));
-    for (name, help, value) in of_store.into_iter().chain(of_core).chain(status::transfers(&context.store.traffic())) {
+    for (name, help, value) in of_store.into_iter().chain(of_core).chain(status::transfers(&service.store.traffic())) {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);
         registry.register(name, help, counter);
@@ -107,9 +108,9 @@ fn counters(registry: &mut Registry, context: &Context, status: &Status) {
 }
 
 /// The misbehaviour of peers by kind; `/status` names the peers.
-fn misbehaviour(registry: &mut Registry, context: &Context, status: &Status) {
+fn misbehaviour(registry: &mut Registry, state: &State, status: &Status) {
     let family = Family::<[(&'static str, &'static str); 1], Counter>::default();
-    for (kind, count) in status::misbehaviour_by_kind(context, status) {
+    for (kind, count) in status::misbehaviour_by_kind(state, status) {
         family.get_or_create(&[("kind", kind)]).inc_by(count);
     }
     registry.register("misbehaviour", "Violations of the protocol by peers, by kind", family);

@@ -1,19 +1,18 @@
 //! The network as this node sees it, in the form of the bootstrap node's map: the members with their reports, and the
 //! exchanges with this node.
 
+use super::State;
+use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpResponse, get};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::{self, Status};
 use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView, Report};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::problem::Problem;
 use tokio::time::Instant;
 
-use super::Context;
-use super::errors::Fault;
-use gossip_cdn_runtime::peers::Peers;
 use gossip_cdn_runtime::peers::reports::Said;
+use gossip_cdn_service::Service;
 
 /// Shows the members with their reports.
 ///
@@ -21,22 +20,22 @@ use gossip_cdn_runtime::peers::reports::Said;
 /// `reported` tells when each one answered.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members, and who exchanged with this node in the last minute", body = Map)))]
 #[get("/network")]
-pub(super) async fn network(context: Data<Context>, peers: Data<Peers>) -> Result<HttpResponse, Problem> {
-    let members = context.driver.members().await.map_err(Fault::from)?;
-    let mut said = context.reports.survey(context.store.identity().id, &peers, &members).await;
-    let status = context.driver.status().await.map_err(Fault::from)?;
-    said.insert(status.id, (own(&context, &status), Instant::now()));
-    let now = (context.wall)();
+pub(super) async fn network(service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    let members = service.driver.members().await?;
+    let mut said = state.reports.survey(service.store.identity().id, &service.peers, &members).await;
+    let status = service.driver.status().await?;
+    said.insert(status.id, (own(&service, &status), Instant::now()));
+    let now = (service.wall)();
     let nodes = members.iter().map(|member| shown(member, said.get(&member.member.id), now)).collect();
-    let exchanges = context.driver.exchanged().into_iter().map(|(from, to, at)| Exchange::new(from, to, before(now, at.elapsed())));
+    let exchanges = service.driver.exchanged().into_iter().map(|(from, to, at)| Exchange::new(from, to, before(now, at.elapsed())));
     let map = Map { nodes, exchanges: exchanges.collect() };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(map))
 }
 
-fn own(context: &Context, status: &Status) -> Report {
+fn own(service: &Service, status: &Status) -> Report {
     Report {
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-        blobs: Some(context.store.usage().live_blobs),
+        blobs: Some(service.store.usage().live_blobs),
         records: Some(status.root.count),
         payload_bytes: Some(status.payload_bytes),
         wanted: Some(status.wanted as u64),

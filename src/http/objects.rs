@@ -1,25 +1,25 @@
 //! The routes of keys. An object is a blob, so they lead to the uploads, downloads and deletes of blobs.
 
+use crate::http::errors::HttpError;
 use actix_web::guard::{self, GuardContext};
 use actix_web::http::header::HeaderMap;
 use actix_web::web::{self, Data, Payload, Query, ReqData};
 use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
-use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::io::WriteFault;
-use gossip_cdn_protocol::object::{BadObject, Object, is_kept_header};
-use gossip_cdn_server::problem::Problem;
+use gossip_cdn_protocol::object::Object;
+use gossip_cdn_service::objects;
 
-use super::Context;
 use super::auth::{MayDelete, MayWrite};
 use super::described::Described;
 use super::download::{self, DownloadQuery};
-use super::errors::{Fault, refuse_upload};
+use super::errors::refuse_upload;
 use super::keys::KeyPath;
 use super::site::{self, FolderQuery};
 use super::upload::{self, UploadQuery};
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// The path of these routes in the OpenAPI description.
 pub(super) const KEYED: &str = "/{bucket}/{key}";
@@ -47,8 +47,8 @@ fn names_a_key(request: &GuardContext<'_>) -> bool {
         (status = 404, description = "A problem, or the bucket's 404.html"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
-pub(super) async fn read_object(request: HttpRequest, path: ReqData<KeyPath>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    read(request, path, context).await
+pub(super) async fn read_object(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    read(request, path, service).await
 }
 
 /// The same for `/BUCKET` without a slash.
@@ -56,8 +56,8 @@ pub(super) fn read_bucket() -> Route {
     web::route().guard(guard::Any(guard::Get()).or(guard::Head())).guard(guard::fn_guard(names_a_key)).to(read)
 }
 
-async fn read(request: HttpRequest, path: ReqData<KeyPath>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    site::answer(&request, &context, &path, Stage::Sandbox).await.map_err(download::shared)
+async fn read(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    site::answer(&request, &service, &path, Stage::Sandbox).await.map_err(download::shared)
 }
 
 /// Lets scripts of other origins send conditional requests and ranges.
@@ -84,14 +84,14 @@ pub(super) async fn put_object(
     path: ReqData<KeyPath>,
     query: Query<UploadQuery>,
     payload: Payload,
-    context: Data<Context>,
+    service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, context.settings.patience);
+    let body = Body::new(payload, service.settings.patience);
     let answer = async {
-        let (object, blob) = (object(&path, request.headers())?, own(&context, &path)?);
-        upload::keyed(&request, &context, &query, body.clone(), blob, object).await
+        let (object, blob) = (object(&path, request.headers())?, path.id());
+        upload::keyed(&request, &service, &query, body.clone(), blob, object).await
     };
-    answer.await.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+    answer.await.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
 /// Deletes an object.
@@ -105,31 +105,19 @@ pub(super) async fn delete_object(
     _may: MayDelete,
     request: HttpRequest,
     path: ReqData<KeyPath>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     if path.key.is_empty() {
-        return Err(Fault::Bad("no-key", format!("This path has no key. DELETE /-/buckets/{} removes the bucket.", path.bucket)).into());
+        return Err(Error::Invalid("no-key", format!("This path has no key. DELETE /-/buckets/{} removes the bucket.", path.bucket)).into());
     }
-    let answer = super::delete::remove(&request, &context, own(&context, &path)?, None).await;
-    answer.map_err(|problem| if problem.kind() == "unknown-blob" { Fault::UnknownKey.into() } else { problem })
-}
-
-/// The GUID of a key that this node may change.
-fn own(context: &Context, path: &KeyPath) -> Result<BlobId, Fault> {
-    let other = Fault::OtherOwner("This bucket belongs to another owner, and only that owner's nodes can change it.");
-    if path.owner == context.buckets.owner { Ok(path.id()) } else { Err(other) }
+    let answer = super::delete::remove(&request, &service, path.id(), None).await;
+    answer.map_err(|error| HttpError::from(if matches!(error, Error::UnknownBlob) { Error::UnknownKey } else { error }))
 }
 
 /// The object that an upload describes.
-fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Fault> {
+fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
     if is_folder(&path.key) {
-        return Err(Fault::Bad("no-key", "This is the path of a folder: add the name of the file.".to_owned()));
+        return Err(Error::Invalid("no-key", "This is the path of a folder: add the name of the file.".to_owned()));
     }
-    let mut object = Object::new(&path.bucket, &path.key);
-    for name in headers.keys().filter(|name| is_kept_header(name.as_str())) {
-        let lines: Result<Vec<_>, _> = headers.get_all(name).map(|line| str::from_utf8(line.as_bytes())).collect();
-        object.headers.insert(name.to_string(), lines.map_err(|_| WriteFault::Object(BadObject::Header))?.join(", "));
-    }
-    object.validate().map_err(WriteFault::Object)?;
-    Ok(object)
+    objects::describe(&path.bucket, &path.key, headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
 }

@@ -7,21 +7,22 @@
 
 use std::fmt::Display;
 
+use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get};
 use gossip_cdn_protocol::io::{MemberView, Status};
 use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Size, Text};
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{ListQuery, Order};
 
 use super::auth::MayRead;
 use super::described::Described;
-use super::errors::Fault;
 use super::links::origin_of;
 use super::list::describe;
-use super::{Audience, Context};
 use gossip_cdn_schema::keys::path_of;
+use gossip_cdn_service::Audience;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// How many blobs the page shows.
 const NEWEST: usize = 20;
@@ -48,9 +49,9 @@ const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</
 /// Shows the node's page.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
-pub(super) async fn page(may_read: Option<MayRead>, request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let (settings, origin) = (&context.settings, origin_of(&request, &context.settings));
-    let content = if may_read.is_some() { content(&context, &origin).await? } else { LOCKED.to_owned() };
+pub(super) async fn page(may_read: Option<MayRead>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let (settings, origin) = (&service.settings, origin_of(&request, &service.settings));
+    let content = if may_read.is_some() { content(&service, &origin).await? } else { LOCKED.to_owned() };
     // The modules read this.
     let audience = match settings.audience {
         _ if !settings.closed => "",
@@ -63,16 +64,16 @@ pub(super) async fn page(may_read: Option<MayRead>, request: HttpRequest, contex
     Ok(page.respond(ASSETS, HttpResponse::Ok()))
 }
 
-async fn content(context: &Context, origin: &str) -> Result<String, Fault> {
-    let (status, members) = (context.driver.status().await?, context.driver.members().await?);
-    let list = context.store.list(&ListQuery { order: Order::Newest, limit: NEWEST, ..ListQuery::default() })?;
-    let now = (context.wall)();
+async fn content(service: &Service, origin: &str) -> Result<String, Error> {
+    let (status, members) = (service.driver.status().await?, service.driver.members().await?);
+    let list = service.store.list(&ListQuery { order: Order::Newest, limit: NEWEST, ..ListQuery::default() })?;
+    let now = (service.wall)();
     let blobs: Vec<Described> = list.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
     let parts = [
-        head(&status, context.store.usage().live_blobs),
-        form(context, origin),
+        head(&status, service.store.usage().live_blobs),
+        form(service, origin),
         newest(&blobs, list.next.is_some()),
-        buckets(context)?,
+        buckets(service)?,
         people(&members),
     ];
     Ok(parts.concat())
@@ -105,9 +106,9 @@ fn head(status: &Status, live: u64) -> String {
     )
 }
 
-fn form(context: &Context, origin: &str) -> String {
+fn form(service: &Service, origin: &str) -> String {
     let origin = Text(origin);
-    let form = if !context.settings.is_guarded() {
+    let form = if !service.settings.is_guarded() {
         format!(
             "<form action=\"/blobs\" method=\"post\" enctype=\"multipart/form-data\"><label>Files\
              <input type=\"file\" name=\"file\" multiple required></label><p class=\"row\"><button>Upload</button></p></form>\
@@ -128,8 +129,8 @@ fn newest(blobs: &[Described], more: bool) -> String {
     format!("<section class=\"card\"><h2>Newest blobs</h2>{}{rest}</section>", blob_list(blobs))
 }
 
-fn buckets(context: &Context) -> Result<String, Fault> {
-    let found = context.buckets.list("", "", BUCKETS + 1)?;
+fn buckets(service: &Service) -> Result<String, Error> {
+    let found = service.buckets.list("", "", BUCKETS + 1)?;
     let entry = |name: &str| format!("<li><a href=\"{}\">{}</a></li>", Text(&path_of(name, "")), Text(name));
     let shown: String = found.iter().take(BUCKETS).map(|bucket| entry(&bucket.name)).collect();
     let rest = if found.len() > BUCKETS { "<p class=\"soft\">All of them: <a href=\"/-/buckets\">/-/buckets</a></p>" } else { "" };

@@ -1,15 +1,15 @@
 //! The scrub: this route starts it, and the status shows it.
 
+use super::State;
+use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpResponse, post};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::ScrubState;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Context;
 use super::auth::MayAdmin;
 
 /// The progress of the running scrub, or the result of the last one.
@@ -43,7 +43,7 @@ impl From<ScrubState> for ScrubShown {
 #[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /status shows its progress", body = ScrubShown),
     (status = 401, description = "The write token is missing or wrong", content_type = "application/problem+json")))]
 #[post("/scrub")]
-pub(super) async fn scrub(_may: MayAdmin, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    context.scrub.start();
-    Ok(HttpResponse::Accepted().insert_header(("Cache-Control", "no-store")).json(ScrubShown::from(context.scrub.state())))
+pub(super) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    state.scrub.start();
+    Ok(HttpResponse::Accepted().insert_header(("Cache-Control", "no-store")).json(ScrubShown::from(state.scrub.state())))
 }

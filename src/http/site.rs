@@ -18,12 +18,12 @@ use serde::de::DeserializeOwned;
 
 pub use self::hosts::Site;
 pub(super) use self::zip::Zips;
-use super::Context;
 use super::download::{self, DownloadQuery, is_set};
-use super::errors::Fault;
 use super::keys::KeyPath;
 use gossip_cdn_schema::keys::{base_name, is_folder};
 use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// The query of a folder.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -36,40 +36,40 @@ pub(super) struct FolderQuery {
 }
 
 /// Answers a `GET` or `HEAD` of a client that may read the bucket.
-pub(super) async fn answer(request: &HttpRequest, context: &Data<Context>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Fault> {
-    let found = if is_folder(&path.key) { folder(request, context, path, stage).await } else { file(request, context, path, stage).await };
-    let Err(fault @ (Fault::Unknown | Fault::Deleted(_))) = found else { return found };
-    if let Some(page) = download::as_not_found(request, context, path.with_key("404.html".to_owned()).id(), stage).await? {
+pub(super) async fn answer(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
+    let found = if is_folder(&path.key) { folder(request, service, path, stage).await } else { file(request, service, path, stage).await };
+    let Err(error @ (Error::UnknownBlob | Error::Deleted(_))) = found else { return found };
+    if let Some(page) = download::as_not_found(request, service, path.with_key("404.html".to_owned()).id(), stage).await? {
         return Ok(page);
     }
-    if !has_folder(context, &path.with_key(String::new()))? {
-        return Err(Fault::UnknownPath);
+    if !has_folder(service, &path.with_key(String::new()))? {
+        return Err(Error::UnknownPath);
     }
-    Err(if matches!(fault, Fault::Unknown) { Fault::UnknownKey } else { fault })
+    Err(if matches!(error, Error::UnknownBlob) { Error::UnknownKey } else { error })
 }
 
-async fn file(request: &HttpRequest, context: &Context, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Fault> {
-    if !has_object(context, path)? && has_folder(context, &path.with_key(format!("{}/", path.key)))? {
+async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
+    if !has_object(service, path)? && has_folder(service, &path.with_key(format!("{}/", path.key)))? {
         return Ok(add_slash(request));
     }
     let mut query: DownloadQuery = query_of(request);
     // Pages write `app.css?version=2` to get past caches.
     query.version = query.version.filter(|version| version.parse::<VersionId>().is_ok());
-    download::serve(request, context, path.id(), None, &query, stage).await
+    download::serve(request, service, path.id(), None, &query, stage).await
 }
 
-async fn folder(request: &HttpRequest, context: &Data<Context>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Fault> {
+async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
     let (FolderQuery { zip, after }, index) = (query_of(request), path.with_key(format!("{}index.html", path.key)));
-    if !has_folder(context, path)? {
-        Err(Fault::Unknown)
+    if !has_folder(service, path)? {
+        Err(Error::UnknownBlob)
     } else if path.key.is_empty() && !request.path().ends_with('/') {
         Ok(add_slash(request))
     } else if zip.as_deref().is_some_and(is_set) {
-        zip::answer(request, context, path)
-    } else if has_object(context, &index)? {
-        file(request, context, &index, stage).await
+        zip::answer(request, service, path)
+    } else if has_object(service, &index)? {
+        file(request, service, &index, stage).await
     } else {
-        listing::answer(context, path, &after.unwrap_or_default())
+        listing::answer(service, path, &after.unwrap_or_default())
     }
 }
 
@@ -78,12 +78,12 @@ fn query_of<T: DeserializeOwned + Default>(request: &HttpRequest) -> T {
     Query::from_query(request.query_string()).map(Query::into_inner).unwrap_or_default()
 }
 
-fn has_object(context: &Context, path: &KeyPath) -> Result<bool, Fault> {
-    Ok(context.buckets.of(path.owner).object(&path.bucket, &path.key)?.is_some())
+fn has_object(service: &Service, path: &KeyPath) -> Result<bool, Error> {
+    Ok(service.buckets.of(path.owner).object(&path.bucket, &path.key)?.is_some())
 }
 
-fn has_folder(context: &Context, path: &KeyPath) -> Result<bool, Fault> {
-    let buckets = context.buckets.of(path.owner);
+fn has_folder(service: &Service, path: &KeyPath) -> Result<bool, Error> {
+    let buckets = service.buckets.of(path.owner);
     if path.key.is_empty() {
         return Ok(buckets.bucket(&path.bucket)?.is_some());
     }

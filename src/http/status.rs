@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::State;
+use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpResponse, get};
 use gossip_cdn_protocol::history::chain::Fork;
@@ -9,15 +11,13 @@ use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
 use gossip_cdn_protocol::{NodeId, StoreFault};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{Store, TrafficCounts};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Context;
 use super::auth::MayWrite;
-use super::errors::Fault;
 use super::scrub::ScrubShown;
+use gossip_cdn_service::Service;
 
 /// The status of a node.
 #[derive(Debug, Serialize, ToSchema)]
@@ -245,12 +245,12 @@ struct Misbehaved {
 }
 
 /// The counts of the core, by node id, and those of the peer routes, by address.
-fn misbehaviour(context: &Context, told: &Status) -> Vec<Misbehaved> {
+fn misbehaviour(state: &State, told: &Status) -> Vec<Misbehaved> {
     let nodes = told.misbehaviour.iter().map(|((id, kind), count)| {
         let sender = (!id.0.is_nil()).then(|| id.to_string());
         Misbehaved { sender, kind: kind.name(), count: *count }
     });
-    let strangers = context.strangers.refused().into_iter().map(|((address, kind), count)| {
+    let strangers = state.strangers.refused().into_iter().map(|((address, kind), count)| {
         let sender = address.map(|address| address.to_string());
         Misbehaved { sender, kind: kind.name(), count }
     });
@@ -258,9 +258,9 @@ fn misbehaviour(context: &Context, told: &Status) -> Vec<Misbehaved> {
 }
 
 /// The same, by kind alone.
-pub(super) fn misbehaviour_by_kind(context: &Context, told: &Status) -> BTreeMap<&'static str, u64> {
+pub(super) fn misbehaviour_by_kind(state: &State, told: &Status) -> BTreeMap<&'static str, u64> {
     let mut kinds: BTreeMap<&'static str, u64> = gossip_cdn_protocol::io::Misbehaviour::ALL.iter().map(|kind| (kind.name(), 0)).collect();
-    for misbehaved in misbehaviour(context, told) {
+    for misbehaved in misbehaviour(state, told) {
         *kinds.entry(misbehaved.kind).or_default() += misbehaved.count;
     }
     kinds
@@ -269,22 +269,22 @@ pub(super) fn misbehaviour_by_kind(context: &Context, told: &Status) -> BTreeMap
 /// Shows the status of this node.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The status of this node", body = StatusShown)))]
 #[get("/status")]
-pub(super) async fn status(may_write: Option<MayWrite>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let told = context.driver.status().await.map_err(Fault::from)?;
-    let usage = context.store.usage();
-    let misbehaviour = misbehaviour(&context, &told);
+pub(super) async fn status(may_write: Option<MayWrite>, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    let told = service.driver.status().await?;
+    let usage = service.store.usage();
+    let misbehaviour = misbehaviour(&state, &told);
     let answer = StatusShown {
         id: told.id.to_string(),
-        address: context.settings.address.clone(),
+        address: service.settings.address.clone(),
         cluster: told.cluster,
         refused: told.refused,
-        closed: context.store.identity().papers.is_some(),
+        closed: service.store.identity().papers.is_some(),
         version: env!("CARGO_PKG_VERSION"),
         incarnation: told.incarnation,
         may_write: may_write.is_some(),
-        plain_tokens: context.plain_tokens.get(),
-        signatures_verified: context.signatures.verified.get(),
-        uptime: context.started.elapsed().as_secs(),
+        plain_tokens: service.auth.plain_tokens.get(),
+        signatures_verified: service.auth.signatures_verified.get(),
+        uptime: state.started.elapsed().as_secs(),
         records: told.root.count,
         blobs: usage.live_blobs,
         tombstones: usage.tombstones,
@@ -296,17 +296,17 @@ pub(super) async fn status(may_write: Option<MayWrite>, context: Data<Context>) 
         live_members: told.live_members,
         local_health: told.local_health,
         bootstraps: told.bootstraps,
-        uploads: context.blobs.uploads_running(),
+        uploads: service.blobs.uploads_running(),
         synchronised: told.history.synchronised,
         transaction: transaction(&told.history),
         epoch: epoch(&told.history, told.id),
-        history: history(&told.history, &context.store).map_err(Fault::from)?,
-        counters: named(&told.counters).into_iter().chain([("commits", context.store.commits())]).collect(),
-        transfers: transfers(&context.store.traffic()).into_iter().map(|(name, _, value)| (name, value)).collect(),
-        damage: damage(&context.store),
-        scrub: context.scrub.state().into(),
+        history: history(&told.history, &service.store)?,
+        counters: named(&told.counters).into_iter().chain([("commits", service.store.commits())]).collect(),
+        transfers: transfers(&service.store.traffic()).into_iter().map(|(name, _, value)| (name, value)).collect(),
+        damage: damage(&service.store),
+        scrub: state.scrub.state().into(),
         misbehaviour,
-        disk: context.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve }),
+        disk: service.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve }),
     };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
 }

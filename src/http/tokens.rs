@@ -1,5 +1,6 @@
 //! Closed networks: issuing, listing and revoking tokens, and sharing blobs.
 
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use base64::Engine as _;
@@ -10,15 +11,15 @@ use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::{BlobId, NodeId, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::clock;
-use gossip_cdn_server::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::auth::{MayAdmin, MayRead, grant_of, is_public_object, may_share};
-use super::errors::Fault;
+use super::auth::{MayAdmin, MayRead, principal};
 use super::links::origin_of;
-use super::{Audience, Context};
 use gossip_cdn_schema::links::link;
+use gossip_cdn_service::Audience;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// A day, in seconds.
 const DAY: u64 = 24 * 3600;
@@ -104,26 +105,26 @@ struct ShareShown {
     (status = 400, description = "An unknown right, a time beyond ten years, or too long a name", content_type = "application/problem+json"),
     (status = 409, description = "The network is open, or there are too many tokens", content_type = "application/problem+json")))]
 #[post("/tokens")]
-pub(super) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let TokenQuery { may, seconds, bytes, name, s3 } = query.into_inner();
-    let (issuer, key) = signer(&context)?;
+    let (issuer, key) = signer(&service)?;
     let name = name.unwrap_or_default();
     if name.len() > MAX_NAME {
-        return Err(Fault::Bad("bad-query", format!("The name of a token may have at most {MAX_NAME} bytes.")).into());
+        return Err(Error::Invalid("bad-query", format!("The name of a token may have at most {MAX_NAME} bytes.")).into());
     }
-    let random = clock::entropy().map_err(Problem::internal)?;
+    let random = clock::entropy().map_err(Error::internal)?;
     let grant = Grant {
         id: GrantId(u64::from_be_bytes(std::array::from_fn(|n| random[n]))),
         issuer,
-        rights: may.as_deref().unwrap_or("read,write").parse().map_err(Fault::BadName)?,
-        until: WallTime(end(&context, seconds.unwrap_or(30 * DAY))? * 1000),
+        rights: may.as_deref().unwrap_or("read,write").parse()?,
+        until: WallTime(end(&service, seconds.unwrap_or(30 * DAY))? * 1000),
         bytes: bytes.filter(|bytes| *bytes != u64::MAX),
     };
-    let pair = if s3 == Some(true) { Some(pair_secret(&context).await?) } else { None };
+    let pair = if s3 == Some(true) { Some(pair_secret(&service).await?) } else { None };
     let secret = pair.as_ref().map_or_else(|| grant.sign(&key).to_string(), |pair| pair.secret.clone());
     let entry = LedgerEntry { name, pair, ..LedgerEntry::new(grant) };
     let shown = TokenShown { secret: Some(secret), ..shown(&entry, Ok(())) };
-    change(&context, LedgerChange::Issue(Box::new(entry))).await?;
+    change(&service, LedgerChange::Issue(Box::new(entry))).await?;
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
 }
 
@@ -131,14 +132,12 @@ pub(super) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, context: Dat
 #[utoipa::path(tag = "tokens", responses((status = 200, description = "The tokens", body = TokensShown),
     (status = 409, description = "The network is open", content_type = "application/problem+json")))]
 #[get("/tokens")]
-pub(super) async fn list_tokens(_may: MayAdmin, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    require_closed(&context)?;
-    let tokens = context.driver.look(|node, now| {
-        let mut entries = node.ledger().entries();
-        entries.sort_by_key(|entry| entry.grant.until);
-        entries.iter().map(|entry| shown(entry, node.check_grant(&entry.grant, now))).collect()
-    });
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(TokensShown { tokens: tokens.await.map_err(Fault::from)? }))
+pub(super) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    require_closed(&service)?;
+    let mut grants = service.driver.grants().await?;
+    grants.sort_by_key(|(entry, _)| entry.grant.until);
+    let tokens = grants.iter().map(|(entry, validity)| shown(entry, *validity)).collect();
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(TokensShown { tokens }))
 }
 
 /// Revokes a token or a key pair, for good.
@@ -147,9 +146,9 @@ pub(super) async fn list_tokens(_may: MayAdmin, context: Data<Context>) -> Resul
     (status = 404, description = "This node knows no token with that id", content_type = "application/problem+json"),
     (status = 409, description = "The network is open", content_type = "application/problem+json")))]
 #[delete("/tokens/{id}")]
-pub(super) async fn revoke(_may: MayAdmin, id: Path<String>, context: Data<Context>) -> Result<HttpResponse, Problem> {
-    require_closed(&context)?;
-    change(&context, LedgerChange::Revoke(id.parse().map_err(Fault::BadName)?)).await?;
+pub(super) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    require_closed(&service)?;
+    change(&service, LedgerChange::Revoke(id.parse()?)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -163,54 +162,57 @@ pub(super) async fn share(
     _may: MayRead,
     request: HttpRequest,
     query: Query<ShareQuery>,
-    context: Data<Context>,
-) -> Result<HttpResponse, Problem> {
-    let (issuer, key) = signer(&context)?;
-    let blob: BlobId = query.blob.parse().map_err(Fault::BadName)?;
-    may_share(&context, blob)?;
-    let record = context.blobs.record(blob).await.map_err(Fault::from)?.unwrap_or_default();
-    let winner = record.winner().ok_or(Fault::Unknown)?;
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let (issuer, key) = signer(&service)?;
+    let blob: BlobId = query.blob.parse()?;
+    service.check_shareable(blob)?;
+    let record = service.blobs.record(blob).await?.unwrap_or_default();
+    let winner = record.winner().ok_or(Error::UnknownBlob)?;
     // A version that lost against a delete can still be read.
-    record.versions().iter().find_map(|version| version.content.payload()).ok_or(Fault::Deleted(winner.id()))?;
+    record.versions().iter().find_map(|version| version.content.payload()).ok_or(Error::Deleted(winner.id()))?;
     let name = winner.content.payload().and_then(|payload| payload.file_name.as_deref());
     // A client cannot give itself more time than its token has.
-    let until = end(&context, query.seconds.unwrap_or(7 * DAY))?.min(grant_of(&request).map_or(u64::MAX, |grant| grant.until.0 / 1000));
+    let until =
+        end(&service, query.seconds.unwrap_or(7 * DAY))?.min(principal(&request).grant().map_or(u64::MAX, |grant| grant.until.0 / 1000));
     let signed = Share::new(blob, until, issuer, &key);
-    let url = format!("{}?{signed}", link(&origin_of(&request, &context.settings), blob, name));
-    let private = match context.settings.audience {
-        Audience::Private | Audience::Links if blob.is_of_key() => !is_public_object(&context, blob)?,
+    let url = format!("{}?{signed}", link(&origin_of(&request, &service.settings), blob, name));
+    let private = match service.settings.audience {
+        Audience::Private | Audience::Links if blob.is_of_key() => !service.is_public_object(blob)?,
         audience @ (Audience::Private | Audience::Links | Audience::Everybody) => audience == Audience::Private,
     };
     let shown = ShareShown { url, until: rfc3339(signed.end()), private };
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
 }
 
-fn require_closed(context: &Context) -> Result<(), Fault> {
-    if context.settings.closed { Ok(()) } else { Err(Fault::OpenNetwork) }
+fn require_closed(service: &Service) -> Result<(), Error> {
+    let why = "This network is open: anybody can join it with a node and read everything, so it has no tokens and no expiring links. \
+               Create a closed one with `gossip-cdn node --closed`.";
+    if service.settings.closed { Ok(()) } else { Err(Error::Conflict("open-network", why.to_owned())) }
 }
 
 /// The id and the key with which this node signs.
-fn signer(context: &Context) -> Result<(NodeId, SecretKey), Fault> {
-    let identity = context.store.identity();
-    require_closed(context).map(|()| (identity.id, identity.secret.into()))
+fn signer(service: &Service) -> Result<(NodeId, SecretKey), Error> {
+    let identity = service.store.identity();
+    require_closed(service).map(|()| (identity.id, identity.secret.into()))
 }
 
 /// The time so many seconds from now, in seconds since 1970.
-fn end(context: &Context, seconds: u64) -> Result<u64, Fault> {
+fn end(service: &Service, seconds: u64) -> Result<u64, Error> {
     if !(1..=LONGEST).contains(&seconds) {
-        return Err(Fault::Bad("bad-query", "The time must lie between one second and ten years.".to_owned()));
+        return Err(Error::Invalid("bad-query", "The time must be between one second and ten years.".to_owned()));
     }
-    Ok((context.wall)().0.div_ceil(1000) + seconds)
+    Ok((service.wall)().0.div_ceil(1000) + seconds)
 }
 
 /// A new secret of 40 characters, as S3 clients know them.
-async fn pair_secret(context: &Context) -> Result<PairSecret, Problem> {
-    let secret = URL_SAFE_NO_PAD.encode(&clock::entropy().map_err(Problem::internal)?[..30]);
-    Ok(PairSecret { secret, expulsions: context.driver.look(|node, _| node.expulsions()).await.map_err(Fault::from)? })
+async fn pair_secret(service: &Service) -> Result<PairSecret, HttpError> {
+    let secret = URL_SAFE_NO_PAD.encode(&clock::entropy().map_err(Error::internal)?[..30]);
+    Ok(service.driver.pair_secret(secret).await?)
 }
 
-async fn change(context: &Context, change: LedgerChange) -> Result<(), Fault> {
-    Ok(context.driver.change_ledger(change).await??)
+async fn change(service: &Service, change: LedgerChange) -> Result<(), Error> {
+    Ok(service.driver.change_ledger(change).await??)
 }
 
 fn shown(entry: &LedgerEntry, holds: Result<(), Invalid>) -> TokenShown {

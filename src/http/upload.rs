@@ -1,4 +1,4 @@
-//! The routes for uploads: new blobs and replaced ones. `blobs/put.rs` stores and publishes them.
+//! The routes for uploads: new blobs and replaced ones. [`gossip_cdn_service::blobs`] stores and publishes them.
 //!
 //! 1. An upload is published only when its whole body is here and has the digest that its sender claimed. A form
 //!    publishes nothing before all of its files are here.
@@ -16,20 +16,23 @@ use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::version::MAX_TEXT;
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, VersionId, wire};
+use gossip_cdn_service::auth::UploadQuota;
 use serde::Deserialize;
 
-use super::auth::{Allowance, MayWrite};
+use super::auth::{self, MayWrite};
 use super::described::Described;
 use super::disposition::clean_name;
-use super::errors::{Fault, refuse_upload};
+use super::errors::refuse_upload;
 use super::links::origin_of;
-use super::media::{BYTES, TypeDetector, bad_media_type};
-use super::{Context, accept, body, conditional, digests, page};
-use crate::blobs::{Arrived, Condition, Copies};
+use super::{accept, body, conditional, digests, page};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_server::body::Body;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
+use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
 
 /// The path of [`put_named`].
 pub(super) const NAMED: &str = "/{file_name}";
@@ -59,14 +62,14 @@ pub(super) struct UploadQuery {
 }
 
 impl UploadQuery {
-    fn copies(&self) -> Result<Copies, Fault> {
+    fn copies(&self) -> Result<Copies, Error> {
         let wanted = self.copies.unwrap_or(1);
         if !(1..=wire::MAX_MEMBERS).contains(&wanted) {
-            return Err(Fault::Bad("bad-query", format!("copies must be a number from 1 to {}.", wire::MAX_MEMBERS)));
+            return Err(Error::Invalid("bad-query", format!("copies must be a number from 1 to {}.", wire::MAX_MEMBERS)));
         }
         let timeout = Duration::try_from_secs_f64(self.timeout.unwrap_or(WAIT)).ok().filter(|timeout| *timeout <= MAX_WAIT);
-        let timeout =
-            timeout.ok_or_else(|| Fault::Bad("bad-query", format!("timeout must be a number of seconds up to {}.", MAX_WAIT.as_secs())))?;
+        let timeout = timeout
+            .ok_or_else(|| Error::Invalid("bad-query", format!("timeout must be a number of seconds up to {}.", MAX_WAIT.as_secs())))?;
         Ok(Copies { wanted, timeout })
     }
 }
@@ -82,17 +85,17 @@ pub(super) async fn put_named(
     name: Path<String>,
     query: Query<UploadQuery>,
     payload: Payload,
-    context: Data<Context>,
+    service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, context.settings.patience);
+    let body = Body::new(payload, service.settings.patience);
     let target = Target { blob: None, name: Some(name.into_inner()), object: None };
     let answer = if request.path() == "/blobs" {
         let detail = "/blobs is a route of the node: use PUT / for a new blob, and PUT /?name=blobs to name it blobs.";
-        Err(Fault::Bad("own-path", detail.to_owned()))
+        Err(Error::Invalid("own-path", detail.to_owned()))
     } else {
-        raw(&request, &context, &query, body.clone(), target).await
+        raw(&request, &service, &query, body.clone(), target).await
     };
-    answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
 /// Stores a new blob without a file name, as `curl -T - http://node/` sends it.
@@ -104,11 +107,11 @@ pub(super) async fn put_unnamed(
     request: HttpRequest,
     query: Query<UploadQuery>,
     payload: Payload,
-    context: Data<Context>,
+    service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, context.settings.patience);
+    let body = Body::new(payload, service.settings.patience);
     let target = Target { blob: None, name: None, object: None };
-    raw(&request, &context, &query, body.clone(), target).await.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+    raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
 /// Stores a new blob from the raw body, or one for each file of a form.
@@ -121,17 +124,17 @@ pub(super) async fn post(
     request: HttpRequest,
     query: Query<UploadQuery>,
     payload: Payload,
-    context: Data<Context>,
+    service: Data<Service>,
 ) -> HttpResponse {
     let is_form =
         content_type(request.headers()).is_ok_and(|media_type| media_type.is_some_and(|text| essence(text) == "multipart/form-data"));
-    let body = Body::new(payload, context.settings.patience);
+    let body = Body::new(payload, service.settings.patience);
     let answer = if is_form {
-        form(&request, &context, &query, body.clone()).await
+        form(&request, &service, &query, body.clone()).await
     } else {
-        raw(&request, &context, &query, body.clone(), Target { blob: None, name: None, object: None }).await
+        raw(&request, &service, &query, body.clone(), Target { blob: None, name: None, object: None }).await
     };
-    answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
 /// Creates or replaces a blob.
@@ -151,14 +154,14 @@ pub(super) async fn put(
     blob: ReqData<BlobId>,
     query: Query<UploadQuery>,
     payload: Payload,
-    context: Data<Context>,
+    service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, context.settings.patience);
+    let body = Body::new(payload, service.settings.patience);
     let answer = match &query.from_version {
-        Some(version) => restore(&request, &context, &query, body.clone(), *blob, version).await,
-        None => raw(&request, &context, &query, body.clone(), Target { blob: Some(*blob), name: None, object: None }).await,
+        Some(version) => restore(&request, &service, &query, body.clone(), *blob, version).await,
+        None => raw(&request, &service, &query, body.clone(), Target { blob: Some(*blob), name: None, object: None }).await,
     };
-    answer.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
 /// Creates or replaces a blob by a link that ends in a name, which becomes the blob's name.
@@ -175,11 +178,11 @@ pub(super) async fn replace_named(
     path: Path<(String, String)>,
     query: Query<UploadQuery>,
     payload: Payload,
-    context: Data<Context>,
+    service: Data<Service>,
 ) -> HttpResponse {
     let target = Target { blob: Some(*blob), name: Some(path.into_inner().1), object: None };
-    let body = Body::new(payload, context.settings.patience);
-    raw(&request, &context, &query, body.clone(), target).await.unwrap_or_else(|fault| refuse_upload(&request, fault, body))
+    let body = Body::new(payload, service.settings.patience);
+    raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
 /// The answers to an upload of new blobs, for the OpenAPI description.
@@ -209,32 +212,32 @@ struct Target {
 /// Creates or replaces an object, whose GUID is `blob`.
 pub(super) async fn keyed(
     request: &HttpRequest,
-    context: &Context,
+    service: &Service,
     query: &UploadQuery,
     body: Body,
     blob: BlobId,
     object: Object,
-) -> Result<HttpResponse, Fault> {
+) -> Result<HttpResponse, Error> {
     match &query.from_version {
-        Some(version) => restore(request, context, query, body, blob, version).await,
-        None => raw(request, context, query, body, Target { blob: Some(blob), name: None, object: Some(Box::new(object)) }).await,
+        Some(version) => restore(request, service, query, body, blob, version).await,
+        None => raw(request, service, query, body, Target { blob: Some(blob), name: None, object: Some(Box::new(object)) }).await,
     }
 }
 
-async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut body: Body, target: Target) -> Result<HttpResponse, Fault> {
+async fn raw(request: &HttpRequest, service: &Service, query: &UploadQuery, mut body: Body, target: Target) -> Result<HttpResponse, Error> {
     let headers = request.headers();
     let copies = query.copies()?;
-    super::placement::check_copies(context, copies.wanted).await?;
+    service.check_copies(copies.wanted).await?;
     if query.from_version.is_some() {
-        return Err(Fault::Bad("bad-query", "from_version works only with PUT /blobs/{id}.".to_owned()));
+        return Err(Error::Invalid("bad-query", "from_version works only with PUT /blobs/{id}.".to_owned()));
     }
     refuse_partial(headers)?;
-    let condition = condition(headers, context, target.blob)?;
+    let condition = condition(headers, service, target.blob)?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let given = target.name.or_else(|| query.name.clone()).or_else(|| header_name(headers));
     // curl declares everything that is not a file as a form.
     let declared = content_type(headers)?.filter(|text| essence(text) != "application/x-www-form-urlencoded");
-    let before = target.blob.map(|blob| context.store.blob(blob)).transpose()?.flatten();
+    let before = target.blob.map(|blob| service.store.blob(blob)).transpose()?.flatten();
     let before = before.as_ref().and_then(|record| record.winner()?.content.payload());
     let (file_name, mut detector) = match &target.object {
         Some(object) => (None, TypeDetector::new(declared, Some(base_name(&object.key)))?),
@@ -242,21 +245,21 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
     };
 
     let length = content_length(headers).unwrap_or_default();
-    context.blobs.check_size(length)?;
-    let mut allowance = Allowance::of(request, context, length).await?;
-    let permit = context.blobs.admit(length).await?;
-    let patience = context.settings.patience;
+    service.blobs.check_size(length)?;
+    let mut quota = UploadQuota::of(&auth::principal(request), service, length).await?;
+    let permit = service.blobs.admit(length).await?;
+    let patience = service.settings.patience;
     let bytes = (&mut body).map_err(|error| body::cut(error, patience)).inspect_ok(|bytes| detector.read(bytes));
-    let stored = context.blobs.receive(bytes.map(|chunk| allowance.take(chunk?))).await?;
+    let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
     drop(permit);
     if !expected.is_met_by(stored.sha256) {
-        return Err(Fault::Digest);
+        return Err(Error::Digest("SHA-256 digest".to_owned()));
     }
-    allowance.charge(context).await?;
+    quota.charge(service).await?;
     if let Some(object) = &target.object {
-        context.buckets.make(&object.bucket).await?;
+        service.buckets.make(&object.bucket).await?;
     }
-    let written = context
+    let written = service
         .blobs
         .publish(
             target.blob,
@@ -265,40 +268,40 @@ async fn raw(request: &HttpRequest, context: &Context, query: &UploadQuery, mut 
             copies,
         )
         .await?;
-    Ok(answer(request, context, &written, query).await)
+    Ok(answer(request, service, &written, query).await)
 }
 
-async fn form(request: &HttpRequest, context: &Context, query: &UploadQuery, body: Body) -> Result<HttpResponse, Fault> {
+async fn form(request: &HttpRequest, service: &Service, query: &UploadQuery, body: Body) -> Result<HttpResponse, Error> {
     let headers = request.headers();
     let copies = query.copies()?;
-    super::placement::check_copies(context, copies.wanted).await?;
+    service.check_copies(copies.wanted).await?;
     refuse_partial(headers)?;
     refuse_coding(headers)?;
-    let condition = condition(headers, context, None)?;
+    let condition = condition(headers, service, None)?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
-    let patience = context.settings.patience;
+    let patience = service.settings.patience;
     // The length of a form is more than that of its files.
-    let mut allowance = Allowance::of(request, context, 0).await?;
-    let permit = context.blobs.admit(content_length(headers).unwrap_or_default()).await?;
+    let mut quota = UploadQuota::of(&auth::principal(request), service, 0).await?;
+    let permit = service.blobs.admit(content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body } else { body.digested() };
-    let arrived = files(context, Multipart::new(headers, body.clone()), &mut allowance).await?;
+    let arrived = files(service, Multipart::new(headers, body.clone()), &mut quota).await?;
     body::finish(&mut body, patience).await?;
     if body.digest().is_some_and(|found| !expected.is_met_by(found)) {
-        return Err(Fault::Digest);
+        return Err(Error::Digest("SHA-256 digest".to_owned()));
     }
     drop(permit);
     if arrived.is_empty() {
-        return Err(Fault::Bad("no-file", "The form has no file: none of its parts has a file name.".to_owned()));
+        return Err(Error::Invalid("no-file", "The form has no file: none of its parts has a file name.".to_owned()));
     }
-    allowance.charge(context).await?;
-    let written = context.blobs.publish(None, arrived, condition, copies).await?;
-    Ok(answer(request, context, &written, query).await)
+    quota.charge(service).await?;
+    let written = service.blobs.publish(None, arrived, condition, copies).await?;
+    Ok(answer(request, service, &written, query).await)
 }
 
 /// Receives every file of a form; other fields are read and dropped.
-async fn files(context: &Context, mut form: Multipart, allowance: &mut Allowance) -> Result<Vec<Arrived>, Fault> {
-    let patience = context.settings.patience;
+async fn files(service: &Service, mut form: Multipart, quota: &mut UploadQuota) -> Result<Vec<Arrived>, Error> {
+    let patience = service.settings.patience;
     let mut arrived = Vec::new();
     while let Some(mut field) = form.try_next().await.map_err(|error| body::bad_form(error, patience))? {
         let Some(given) = part_name(&field) else {
@@ -306,7 +309,7 @@ async fn files(context: &Context, mut form: Multipart, allowance: &mut Allowance
             continue;
         };
         if arrived.len() == MAX_FILES {
-            return Err(Fault::Bad("too-many-files", format!("A form may have at most {MAX_FILES} files.")));
+            return Err(Error::Invalid("too-many-files", format!("A form may have at most {MAX_FILES} files.")));
         }
         let expected = digests::expected(field.headers()).map_err(bad_digest)?;
         let file_name = file_name(Some(&given))?;
@@ -314,9 +317,9 @@ async fn files(context: &Context, mut form: Multipart, allowance: &mut Allowance
         let declared = content_type(field.headers())?.filter(|text| essence(text) != BYTES);
         let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
         let bytes = (&mut field).map_err(|error| body::bad_form(error, patience)).inspect_ok(|bytes| detector.read(bytes));
-        let stored = context.blobs.receive(bytes.map(|chunk| allowance.take(chunk?))).await?;
+        let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
         if !expected.is_met_by(stored.sha256) {
-            return Err(Fault::Digest);
+            return Err(Error::Digest("SHA-256 digest".to_owned()));
         }
         arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None });
     }
@@ -331,31 +334,31 @@ fn part_name(field: &Field) -> Option<String> {
 
 async fn restore(
     request: &HttpRequest,
-    context: &Context,
+    service: &Service,
     query: &UploadQuery,
     mut body: Body,
     blob: BlobId,
     version: &str,
-) -> Result<HttpResponse, Fault> {
+) -> Result<HttpResponse, Error> {
     let copies = query.copies()?;
-    super::placement::check_copies(context, copies.wanted).await?;
+    service.check_copies(copies.wanted).await?;
     let version = version.parse::<VersionId>()?;
-    let condition = condition(request.headers(), context, Some(blob))?;
-    let patience = context.settings.patience;
+    let condition = condition(request.headers(), service, Some(blob))?;
+    let patience = service.settings.patience;
     while let Some(chunk) = body.next().await {
         if !chunk.map_err(|error| body::cut(error, patience))?.is_empty() {
-            return Err(Fault::Bad("unexpected-body", "from_version copies the bytes of that version; send no body.".to_owned()));
+            return Err(Error::Invalid("unexpected-body", "from_version copies the bytes of that version; send no body.".to_owned()));
         }
     }
-    let written = context.blobs.restore(blob, version, &condition, copies).await?;
-    Ok(answer(request, context, &[written], query).await)
+    let written = service.blobs.restore(blob, version, &condition, copies).await?;
+    Ok(answer(request, service, &[written], query).await)
 }
 
-async fn answer(request: &HttpRequest, context: &Context, written: &[Written], query: &UploadQuery) -> HttpResponse {
+async fn answer(request: &HttpRequest, service: &Service, written: &[Written], query: &UploadQuery) -> HttpResponse {
     if query.visible.is_some() {
-        join_all(written.iter().map(|written| context.blobs.make_visible(written.blob))).await;
+        join_all(written.iter().map(|written| service.blobs.make_visible(written.blob))).await;
     }
-    let (origin, now) = (origin_of(request, &context.settings), (context.wall)());
+    let (origin, now) = (origin_of(request, &service.settings), (service.wall)());
     let link_of = |written: &Written| link_of(&origin, written.blob, written.payload.as_ref());
     let mut answer = if written.iter().any(|written| Some(written.copies) < query.copies) {
         HttpResponse::Accepted()
@@ -390,69 +393,69 @@ async fn answer(request: &HttpRequest, context: &Context, written: &[Written], q
 
 /// The preconditions. If one already fails, the client gets its answer before the body is read. The core checks them
 /// again, and the history decides.
-pub(super) fn condition(headers: &HeaderMap, context: &Context, blob: Option<BlobId>) -> Result<Condition, Fault> {
-    let condition = unchecked_condition(headers, context, blob)?;
+pub(super) fn condition(headers: &HeaderMap, service: &Service, blob: Option<BlobId>) -> Result<Condition, Error> {
+    let condition = unchecked_condition(headers, service, blob)?;
     condition.check()?;
     Ok(condition)
 }
 
 /// The preconditions, with the name of the request if it has one.
-pub(super) fn unchecked_condition(headers: &HeaderMap, context: &Context, blob: Option<BlobId>) -> Result<Condition, Fault> {
+pub(super) fn unchecked_condition(headers: &HeaderMap, service: &Service, blob: Option<BlobId>) -> Result<Condition, Error> {
     let conditional = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name));
     if !conditional {
         return Ok(Condition::default());
     }
     let record = match blob {
-        Some(blob) => context.store.blob(blob)?,
+        Some(blob) => service.store.blob(blob)?,
         None => None,
     };
     let winner = record.as_ref().and_then(|record| record.winner());
     let winner = winner.and_then(|winner| winner.content.payload().map(|payload| (payload.hash, winner.stamp)));
-    let condition = conditional::of_write(headers, winner, (context.wall)()).map_err(|conditional::Malformed| {
-        Fault::Bad("bad-precondition", "If-Match and If-None-Match must be * or a list of entity tags in quotes.".to_owned())
+    let condition = conditional::of_write(headers, winner, (service.wall)()).map_err(|conditional::Malformed| {
+        Error::Invalid("bad-precondition", "If-Match and If-None-Match must be * or a list of entity tags in quotes.".to_owned())
     })?;
     let Some(name) = headers.get("idempotency-key") else { return Ok(condition) };
     let name = name.to_str().ok().filter(|name| !name.is_empty());
     Ok(condition.named(
-        name.ok_or_else(|| Fault::Bad("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned()))?,
+        name.ok_or_else(|| Error::Invalid("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned()))?,
     ))
 }
 
 /// Refuses a body that is not a whole payload.
-fn refuse_partial(headers: &HeaderMap) -> Result<(), Fault> {
+fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
     if headers.contains_key("tus-resumable") {
-        return Err(Fault::Bad("other-protocol", "This node does not support tus; upload with a plain PUT or POST.".to_owned()));
+        return Err(Error::Invalid("other-protocol", "This node does not support tus; upload with a plain PUT or POST.".to_owned()));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
         // RFC 9110 section 14.5: a server without partial writes must not take a part for the whole.
-        return Err(Fault::Bad("partial-upload", "Content-Range is not supported; upload the whole payload.".to_owned()));
+        return Err(Error::Invalid("partial-upload", "Content-Range is not supported; upload the whole payload.".to_owned()));
     }
     Ok(())
 }
 
 /// Refuses a content coding, which only an object can keep.
-fn refuse_coding(headers: &HeaderMap) -> Result<(), Fault> {
+fn refuse_coding(headers: &HeaderMap) -> Result<(), Error> {
     let codings = headers.get_all(header::CONTENT_ENCODING).flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    if codings.into_iter().all(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"identity")) { Ok(()) } else { Err(Fault::Coding) }
+    if codings.into_iter().all(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"identity")) { Ok(()) } else { Err(Error::ContentCoding) }
 }
 
 pub(super) fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Fault> {
+pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Error> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(None) };
     let text = value.to_str().map_err(|_| bad_media_type())?.trim();
     Ok(if text.is_empty() { None } else { Some(text) })
 }
 
-fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Fault {
-    Fault::Bad("bad-digest", format!("{field} must be written sha-256=:<base64 of 32 bytes>: (RFC 9530)."))
+fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Error {
+    Error::Invalid("bad-digest", format!("{field} must be written sha-256=:<base64 of 32 bytes>: (RFC 9530)."))
 }
 
 /// The name and type of a raw body. Those that the request does not give stay as they were, but a new name brings its
 /// own type.
-fn named(name: Option<String>, declared: Option<&str>, before: Option<&PayloadRecord>) -> Result<(Option<String>, TypeDetector), Fault> {
+fn named(name: Option<String>, declared: Option<&str>, before: Option<&PayloadRecord>) -> Result<(Option<String>, TypeDetector), Error> {
     Ok(match before {
         Some(before) if name.is_none() && declared.is_none() => {
             (before.file_name.clone(), TypeDetector::kept(&before.media_type, before.file_name.as_deref()))
@@ -464,10 +467,10 @@ fn named(name: Option<String>, declared: Option<&str>, before: Option<&PayloadRe
     })
 }
 
-fn file_name(given: Option<&str>) -> Result<Option<String>, Fault> {
+fn file_name(given: Option<&str>) -> Result<Option<String>, Error> {
     let name = given.and_then(clean_name);
     if name.as_ref().is_some_and(|name| name.len() > MAX_TEXT) {
-        return Err(Fault::Bad("bad-file-name", format!("The file name is longer than {MAX_TEXT} bytes.")));
+        return Err(Error::Invalid("bad-file-name", format!("The file name is longer than {MAX_TEXT} bytes.")));
     }
     Ok(name)
 }

@@ -2,20 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use crate::http::errors::HttpError;
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::{BlobId, Record, Version, WallTime};
-use gossip_cdn_server::problem::Problem;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Context;
-use super::auth::is_foreign_object;
 use super::described::written;
-use super::errors::Fault;
 use super::links::origin_of;
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_schema::links::link_of;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// The live versions of a blob.
 #[derive(Debug, Serialize, ToSchema)]
@@ -72,15 +71,15 @@ struct LiveVersion {
     responses((status = 200, description = "The live versions, the winner first", body = Versions),
         (status = 404, description = "Unknown", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/versions")]
-pub(super) async fn versions(request: HttpRequest, blob: ReqData<BlobId>, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub(super) async fn versions(request: HttpRequest, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let blob = blob.into_inner();
-    let record = context.blobs.record(blob).await.map_err(Fault::from)?.unwrap_or_default();
-    let winner = record.winner().ok_or(Fault::Unknown)?;
-    let named = winner.content.payload().filter(|_| !is_foreign_object(&context, blob));
-    let now = (context.wall)();
+    let record = service.blobs.record(blob).await?.unwrap_or_default();
+    let winner = record.winner().ok_or(Error::UnknownBlob)?;
+    let named = winner.content.payload().filter(|_| !service.is_foreign_object(blob));
+    let now = (service.wall)();
     let answer = Versions {
         id: blob.to_string(),
-        url: link_of(&origin_of(&request, &context.settings), blob, named),
+        url: link_of(&origin_of(&request, &service.settings), blob, named),
         winner: winner.id().to_string(),
         reason: reason(&record),
         versions: record.versions().iter().map(|version| shown(version, now)).collect(),

@@ -1,11 +1,14 @@
-//! Who may do what at the S3 API. The rights are those of [`crate::http::auth`].
+//! Maps each S3 operation to the rights that it needs. [`gossip_cdn_service::auth`] decides who has them.
 //!
 //! 1. Everybody may read and list the objects of a public bucket.
-//! 2. A stranger's web page cannot sign with a secret. So such requests may use any host name and come from any origin.
-//!    All others must pass the node's guards.
+//! 2. A stranger's web page cannot sign with a secret. So signed requests may use any host name and come from any
+//!    origin. All others must pass the checks against DNS rebinding and cross-site request forgery.
 
 use actix_web::http::Method;
 use gossip_cdn_protocol::grant::Right;
+use gossip_cdn_server::transport::Transport;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::{Denial, Exposure, Principal, Resource};
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
@@ -14,7 +17,6 @@ use send_wrapper::SendWrapper;
 
 use super::errors::{Failure, failure};
 use super::{Call, Door, elsewhere, screening};
-use crate::http::auth::{self, Denial, Signer};
 
 /// The operations that a public bucket allows to everybody.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
@@ -40,35 +42,40 @@ impl S3Host for Door {
 }
 
 impl Call {
-    /// Checks that the client has a right.
-    pub(super) fn may(&self, right: Right) -> Result<(), Failure> {
-        auth::may(&self.request, &self.context.settings, right).map_err(|denial| {
-            if matches!(denial, Denial::NoToken(_) | Denial::WriteToken { .. }) {
+    /// Checks that the client has a right on a resource.
+    pub(super) fn may(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, Failure> {
+        self.service.authorize(&self.principal.get(), right, resource).map_err(|error| {
+            if matches!(error, Error::Denied(Denial::NoToken(_) | Denial::WriteToken { .. })) {
                 return failure!(AccessDenied, "This request needs a key pair with the {} right. Ask the node's operator.", right.name());
             }
-            denial.into()
+            error.into()
         })
     }
 
     async fn secret_of(&self, access_key: &str) -> Result<SecretKey, Failure> {
-        let signer = Signer::of(&self.context, access_key).await?.ok_or_else(|| {
-            failure!(InvalidAccessKeyId, "This node does not know that access key. docs/s3.md lists the key pairs that a node takes.")
+        let known = self.service.access_key(access_key).await?.ok_or_else(|| {
+            failure!(InvalidAccessKeyId, "This node does not know that access key. docs/s3.md lists the key pairs that a node accepts.")
         })?;
-        Ok(self.signer.get_or_init(|| signer).secret.as_str().into())
+        Ok(self.access_key.get_or_init(|| known).secret.as_str().into())
     }
 
     /// Runs after the signature was checked, and before the body is read.
     async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), Failure> {
-        let (operation, bucket) = (asked.s3_op().name(), asked.s3_path().get_bucket_name());
-        let is_proven = asked.credentials().and(self.signer.get()).is_some_and(|signer| signer.vouch_for(&self.request));
+        let (operation, bucket, owner) = (asked.s3_op().name(), asked.s3_path().get_bucket_name(), self.service.buckets.owner);
+        let proven = asked.credentials().and(self.access_key.get()).and_then(|key| key.principal);
+        self.principal.set(proven.unwrap_or_else(|| Principal::anonymous(Transport::of(&self.request).looks_local)));
+        let is_proven = proven.is_some();
         if !is_proven {
             self.pass_guards()?;
         }
-        let allowed = self.may_do(operation);
-        let is_public = match bucket.filter(|_| PUBLIC.contains(&operation) && !(is_proven && allowed.is_ok())) {
-            Some(bucket) => self.context.buckets.bucket(bucket)?.is_some_and(|bucket| bucket.is_public),
-            None => false,
-        };
+        let in_bucket =
+            |bucket| asked.s3_path().get_object_key().map_or(Resource::Bucket(owner, bucket), |key| Resource::Key(owner, bucket, key));
+        let resource = bucket.map_or(Resource::Node, in_bucket);
+        let allowed = self.may_do(operation, resource);
+        let is_public = PUBLIC.contains(&operation)
+            && !(is_proven && allowed.is_ok())
+            && bucket.is_some()
+            && self.may(Right::Read, resource).is_ok_and(|exposure| exposure == Exposure::Public);
         let is_welcome = self.header("origin").is_some_and(|origin| self.guards.origins.allow(origin, ""));
         self.is_shared.set(is_proven || is_public || is_welcome);
         if let Err(failure) = allowed {
@@ -81,8 +88,8 @@ impl Call {
             return Err(failure!(AccessDenied, "The bucket has another owner than the request expects."));
         }
         // The node makes this bucket at its first use. At the start it may not have heard yet that the bucket is there.
-        if let Some(first) = self.context.settings.bucket.as_deref().filter(|first| bucket.is_none_or(|bucket| bucket == *first)) {
-            Box::pin(self.context.buckets.make(first)).await?;
+        if let Some(first) = self.service.settings.bucket.as_deref().filter(|first| bucket.is_none_or(|bucket| bucket == *first)) {
+            Box::pin(self.service.buckets.make(first)).await?;
         }
         match self.parameter("uploadId") {
             Some(id) => Box::pin(elsewhere::pass_on(self, id)).await,
@@ -90,14 +97,16 @@ impl Call {
         }
     }
 
-    fn may_do(&self, operation: &str) -> Result<(), Failure> {
+    /// Checks the rights that an operation needs. It reads with the right on the node, which a public bucket does not give.
+    fn may_do(&self, operation: &str, resource: Resource<'_>) -> Result<Exposure, Failure> {
+        let may_read = || self.may(Right::Read, Resource::Node);
         match operation {
             // Clients call these before or during an upload.
-            "HeadBucket" | "GetBucketLocation" | "ListParts" => self.may(Right::Write).or_else(|_| self.may(Right::Read)),
-            "CopyObject" | "UploadPartCopy" | "PutBucketAcl" => self.may(Right::Write).and(self.may(Right::Read)),
-            _ if operation.starts_with("Delete") => self.may(Right::Delete),
-            _ if [Method::GET, Method::HEAD].contains(self.request.method()) => self.may(Right::Read),
-            _ => self.may(Right::Write),
+            "HeadBucket" | "GetBucketLocation" | "ListParts" => self.may(Right::Write, resource).or_else(|_| may_read()),
+            "CopyObject" | "UploadPartCopy" | "PutBucketAcl" => self.may(Right::Write, resource).and_then(|_| may_read()),
+            _ if operation.starts_with("Delete") => self.may(Right::Delete, resource),
+            _ if [Method::GET, Method::HEAD].contains(self.request.method()) => may_read(),
+            _ => self.may(Right::Write, resource),
         }
     }
 
@@ -105,6 +114,6 @@ impl Call {
         let (guards, head) = (&self.guards, self.request.head());
         let names_bucket = self.header("host").and_then(|host| guards.hosts.subdomain(host)).is_some();
         let host = if names_bucket { Ok(()) } else { guards.hosts.check(head) };
-        host.and_then(|()| guards.origins.check(head)).map_err(|problem| Failure::of_problem(&problem))
+        host.and_then(|()| guards.origins.check(head)).map_err(|problem| failure!(AccessDenied, "{problem}"))
     }
 }

@@ -14,6 +14,7 @@ use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request;
+use gossip_cdn_service::Error;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
@@ -22,9 +23,9 @@ use send_wrapper::SendWrapper;
 use super::errors::{Failure, failure};
 use super::frames::Reframer;
 use super::{Call, Door, screening};
-use crate::http::Context;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::Service;
 
 /// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
 const MAX_XML: usize = 4 << 20;
@@ -39,15 +40,15 @@ static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
 
 /// Answers the request of an S3 client.
 pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
-    let (context, guards, completions, payload) = request.extract::<(Data<Context>, _, _, _)>().await?;
+    let (service, guards, payload) = request.extract::<(Data<Service>, _, _)>().await?;
     let call = Rc::new(Call {
         request: request.request().clone(),
         parameters: screening::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
-        body: Body::new(payload, context.settings.patience),
-        context,
+        body: Body::new(payload, service.settings.patience),
+        service,
         guards,
-        completions,
-        signer: OnceCell::new(),
+        access_key: OnceCell::new(),
+        principal: Cell::default(),
         is_shared: Cell::new(false),
         buffered: Cell::new(0),
         answer: Cell::new(None),
@@ -85,7 +86,7 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, Failure> {
     service.set_access(door.clone());
     service.set_host(door);
     service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
-    service.build().call(incoming(call)?).await.map_err(|error| Failure::of_problem(&Problem::internal(format_args!("{error:?}"))))
+    service.build().call(incoming(call)?).await.map_err(|error| Error::internal(format_args!("{error:?}")).into())
 }
 
 fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, Failure> {
@@ -129,7 +130,7 @@ fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
     }
 }
 
-/// Mends two details of the XML that `s3s` writes.
+/// Fixes two details of the XML that `s3s` writes.
 fn amended(call: &Call, xml: Bytes) -> Bytes {
     if call.parameter("attributes").is_some() {
         // In this one answer S3 writes the entity tag without quotation marks.

@@ -4,24 +4,26 @@
 
 use gossip_cdn_protocol::grant::Right;
 use gossip_cdn_protocol::object::Object;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::Resource;
 use s3s::{S3Request, S3Response, dto};
 
 use super::errors::{Failure, failure};
-use super::read::Found;
+use super::read::find;
 use super::{Answer, Call, REGION, timestamp};
-use crate::buckets::Bucket;
+use gossip_cdn_service::buckets::Bucket;
 
 /// Most buckets of a page, as in S3.
 const MAX_BUCKETS: usize = 10_000;
 
 impl Call {
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Failure> {
-        self.context.buckets.bucket(name)?.ok_or_else(Failure::no_bucket)
+        self.service.buckets.bucket(name)?.ok_or_else(Failure::no_bucket)
     }
 
     /// The owner of all buckets here.
     pub(super) fn owner(&self) -> dto::Owner {
-        let id = format!("{:012}", self.context.buckets.owner.0);
+        let id = format!("{:012}", self.service.buckets.owner.0);
         dto::Owner { display_name: Some(id.clone()), id: Some(id) }
     }
 
@@ -40,7 +42,7 @@ impl Call {
             permission: Some(dto::Permission::from_static(permission)),
         };
         let everybody = Some("http://acs.amazonaws.com/groups/global/AllUsers".to_owned());
-        let public = self.bucket(bucket)?.is_public.then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
+        let public = self.bucket(bucket)?.config.is_public.then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
         Ok(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
     }
 }
@@ -48,7 +50,7 @@ impl Call {
 pub(super) async fn list_buckets(call: &Call, request: S3Request<dto::ListBucketsInput>) -> Answer<dto::ListBucketsOutput> {
     let dto::ListBucketsInput { continuation_token, max_buckets, prefix, .. } = request.input;
     let limit = max_buckets.and_then(|most| most.try_into().ok()).unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS);
-    let found = call.context.buckets.list(prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default(), limit + 1)?;
+    let found = call.service.buckets.list(prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default(), limit + 1)?;
     let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
     let listed = |bucket: Bucket| dto::Bucket { name: Some(bucket.name), creation_date: timestamp(bucket.created), bucket_region: None };
     let buckets = Some(found.into_iter().take(limit).map(listed).collect());
@@ -58,16 +60,16 @@ pub(super) async fn list_buckets(call: &Call, request: S3Request<dto::ListBucket
 /// Succeeds also if the bucket is there, because rclone creates it before every upload.
 pub(super) async fn create_bucket(call: &Call, request: S3Request<dto::CreateBucketInput>) -> Answer<dto::CreateBucketOutput> {
     let name = &request.input.bucket;
-    Object::new(name, "").validate().map_err(Failure::of_object)?;
+    Object::new(name, "").validate().map_err(Error::Object)?;
     if request.input.object_lock_enabled_for_bucket == Some(true) {
         return Err(failure!(NotImplemented, "This node has no object lock."));
     }
     let is_public = request.input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
     if is_public {
-        call.may(Right::Read)?;
+        call.may(Right::Read, Resource::Node)?;
     }
-    if call.context.buckets.make(name).await? && is_public {
-        call.context.buckets.set_public(name, true).await.map_err(Failure::of_bucket)?;
+    if call.service.buckets.make(name).await? && is_public {
+        call.service.buckets.set_public(name, true).await?;
     }
     Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
 }
@@ -78,7 +80,7 @@ pub(super) async fn head_bucket(call: &Call, request: S3Request<dto::HeadBucketI
 }
 
 pub(super) async fn delete_bucket(call: &Call, request: S3Request<dto::DeleteBucketInput>) -> Answer<dto::DeleteBucketOutput> {
-    call.context.buckets.remove(&request.input.bucket).await.map_err(Failure::of_bucket)?;
+    call.service.buckets.remove(&request.input.bucket).await?;
     Ok(S3Response::new(Default::default()))
 }
 
@@ -111,21 +113,21 @@ pub(super) async fn get_bucket_acl(call: &Call, request: S3Request<dto::GetBucke
 }
 
 pub(super) async fn put_bucket_acl(call: &Call, request: S3Request<dto::PutBucketAclInput>) -> Answer<dto::PutBucketAclOutput> {
-    call.context.buckets.set_public(&request.input.bucket, call.wants_public()?).await.map_err(Failure::of_bucket)?;
+    call.service.buckets.set_public(&request.input.bucket, call.wants_public()?).await?;
     Ok(S3Response::new(Default::default()))
 }
 
 pub(super) async fn get_object_acl(call: &Call, request: S3Request<dto::GetObjectAclInput>) -> Answer<dto::GetObjectAclOutput> {
     let dto::GetObjectAclInput { bucket, key, version_id, .. } = request.input;
-    Found::at(call, &bucket, &key, version_id.as_deref())?;
+    find(call, &bucket, &key, version_id.as_deref())?;
     Ok(S3Response::new(dto::GetObjectAclOutput { grants: Some(call.grants(&bucket)?), owner: Some(call.owner()), request_charged: None }))
 }
 
 /// Succeeds if the object is already as the client wants it.
 pub(super) async fn put_object_acl(call: &Call, request: S3Request<dto::PutObjectAclInput>) -> Answer<dto::PutObjectAclOutput> {
     let dto::PutObjectAclInput { bucket, key, version_id, .. } = request.input;
-    Found::at(call, &bucket, &key, version_id.as_deref())?;
-    if call.wants_public()? != call.bucket(&bucket)?.is_public {
+    find(call, &bucket, &key, version_id.as_deref())?;
+    if call.wants_public()? != call.bucket(&bucket)?.config.is_public {
         return Err(failure!(NotImplemented, "An object is as public as its bucket. Change the bucket, or use another one."));
     }
     Ok(S3Response::new(Default::default()))

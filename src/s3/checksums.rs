@@ -8,13 +8,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use gossip_cdn_protocol::object::TAG;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::UploadQuota;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::{StdError, TrailingHeaders};
 
 use super::Call;
 use super::errors::{Failure, failure};
-use crate::http::auth::Allowance;
 
 /// The beginning of the headers with checksums.
 pub(super) const CHECKSUM: &str = "x-amz-checksum-";
@@ -106,14 +107,14 @@ pub(super) fn hex(md5: Md5) -> String {
     format!("{:032x}", u128::from_be_bytes(md5.finalize()))
 }
 
-pub(super) fn bad_digest(name: &str) -> Failure {
-    failure!(BadDigest, "The bytes that arrived do not have the {name} of the request; nothing was written.")
+fn bad_digest(name: &str) -> Failure {
+    Error::Digest(name.to_owned()).into()
 }
 
 /// Watches the bytes of an object or a part on their way to the store.
 pub(super) struct Intake<'a> {
     call: &'a Call,
-    allowance: Allowance,
+    quota: UploadQuota,
     announced: Option<u64>,
     size: u64,
     md5: Md5,
@@ -130,19 +131,19 @@ impl<'a> Intake<'a> {
 
     /// Admits so many bytes.
     pub(super) async fn new(call: &'a Call, announced: Option<u64>, algorithm: Option<Algorithm>) -> Result<Self, Failure> {
-        let (blobs, least) = (&call.context.blobs, announced.unwrap_or_default());
+        let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
         blobs.check_size(least)?;
-        let allowance = Allowance::of(&call.request, &call.context, least).await?;
+        let quota = UploadQuota::of(&call.principal.get(), &call.service, least).await?;
         let summer = Summer::new(Algorithm::of(call)?.or(algorithm));
-        Ok(Self { call, allowance, announced, size: 0, md5: Md5::new(), summer, _permit: blobs.admit(least).await? })
+        Ok(Self { call, quota, announced, size: 0, md5: Md5::new(), summer, _permit: blobs.admit(least).await? })
     }
 
     /// Counts a chunk and passes it on.
     pub(super) fn take(&mut self, chunk: Result<Bytes, Failure>) -> Result<Bytes, Failure> {
-        let chunk = self.allowance.take(chunk?)?;
+        let chunk = self.quota.take(chunk?)?;
         self.call.buffered.set(0);
         self.size += chunk.len() as u64;
-        self.call.context.blobs.check_size(self.size)?;
+        self.call.service.blobs.check_size(self.size)?;
         self.md5.update(&chunk);
         self.summer.update(&chunk);
         Ok(chunk)
@@ -170,7 +171,7 @@ impl<'a> Intake<'a> {
                 return Err(bad_digest(name));
             }
         }
-        self.allowance.charge(&call.context).await?;
+        self.quota.charge(&call.service).await?;
         Ok(checksum.into_iter().chain([(TAG.to_owned(), tag)]).collect())
     }
 }

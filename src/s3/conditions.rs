@@ -1,12 +1,14 @@
-//! The preconditions of reads and writes, judged by the entity tags of S3.
+//! The preconditions of reads and writes, evaluated with the entity tags of S3.
 
-use gossip_cdn_protocol::io::WriteFault;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome};
+use gossip_cdn_service::read::Found;
 use s3s::dto::Timestamp;
 
 use super::errors::Failure;
-use super::read::{Found, tag_of};
-use super::{Call, seconds, timestamp};
-use crate::blobs::{BlobFault, Condition};
+use super::read::tag_of;
+use super::{Call, timestamp};
+use gossip_cdn_service::blobs::Condition;
 
 /// Whether a header names that tag. S3 also takes tags without their quotation marks.
 fn names(header: &str, tag: &str) -> bool {
@@ -18,11 +20,17 @@ fn names(header: &str, tag: &str) -> bool {
 pub(super) fn is_modified(call: &Call, prefix: &str, found: &Found) -> Result<bool, Failure> {
     let header = |name: &str| if prefix.is_empty() { call.header(name) } else { call.header(&[prefix, name].concat()) };
     let is_named = |name| header(name).map(|header| names(header, tag_of(&found.payload).value()));
-    let is_later = |name| Some(seconds(found.version.stamp.wall()) > httpdate::parse_http_date(header(name)?).ok()?);
-    if !is_named("if-match").unwrap_or_else(|| is_later("if-unmodified-since") != Some(true)) {
-        return Err(Failure::precondition());
+    let date = |name| httpdate::parse_http_date(header(name)?).ok();
+    let conditions = ReadConditions {
+        if_match: is_named("if-match"),
+        if_none_match: is_named("if-none-match"),
+        if_unmodified_since: date("if-unmodified-since"),
+        if_modified_since: date("if-modified-since"),
+    };
+    match conditions.evaluate(found.version.stamp, call.now()) {
+        ReadOutcome::Failed => Err(Failure::precondition()),
+        outcome @ (ReadOutcome::Proceed | ReadOutcome::NotModified) => Ok(outcome == ReadOutcome::Proceed),
     }
-    Ok(is_named("if-none-match").map_or_else(|| is_later("if-modified-since") != Some(false), |is_named| !is_named))
 }
 
 /// What a client expects of the object that it replaces or deletes.
@@ -46,7 +54,7 @@ impl<'a> Preconditions<'a> {
         if *self == Self::default() {
             return Ok(Condition::default());
         }
-        let winner = call.context.buckets.object(bucket, key)?;
+        let winner = call.service.buckets.object(bucket, key)?;
         let is_right = winner.as_ref().is_some_and(|(stamp, payload)| {
             let is_named = |header| names(header, tag_of(payload).value());
             self.tag.is_none_or(is_named)
@@ -63,6 +71,6 @@ impl<'a> Preconditions<'a> {
 }
 
 /// Why an object was not written. S3 answers `If-Match` with 404 if there is no object.
-pub(super) fn unwritten(fault: BlobFault, needs_object: bool) -> Failure {
-    if needs_object && matches!(fault, BlobFault::Write(WriteFault::Unexpected(None))) { Failure::no_key() } else { fault.into() }
+pub(super) fn unwritten(error: Error, needs_object: bool) -> Failure {
+    if needs_object && matches!(error, Error::Precondition(None)) { Failure::no_key() } else { error.into() }
 }

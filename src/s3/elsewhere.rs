@@ -8,16 +8,15 @@ use std::time::Duration;
 use actix_web::HttpResponse;
 use actix_web::body::{BodyStream, BoxBody, SizedStream};
 use actix_web::http::header;
-use actix_web::web::{Bytes, Data};
+use actix_web::web::Bytes;
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::Target;
-use gossip_cdn_protocol::{NodeId, WallTime};
+use gossip_cdn_service::multipart::{UploadId, upload_error};
 
 use super::Call;
 use super::errors::{Failure, failure};
-use super::multipart::UploadId;
 use gossip_cdn_runtime::gossip;
-use gossip_cdn_runtime::peers::Peers;
 
 /// How long the other node may take for a request. It may have to join many gigabytes.
 const PATIENCE: Duration = Duration::from_hours(1);
@@ -36,18 +35,18 @@ type ListedUpload = (String, String, WallTime);
 /// Passes the request on if the upload is at another node. The call then has its answer, and the failure stops `s3s`.
 pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), Failure> {
     let node = UploadId::read(id)?.node;
-    if node == call.context.store.identity().id || gossip::caller_of(&call.request).is_some() {
+    if node == call.service.store.identity().id || gossip::caller_of(&call.request).is_some() {
         return Ok(());
     }
-    let _permit = call.context.blobs.admit(0).await?;
-    if let Some(target) = own_nodes(call, Some(node)).await?.pop() {
+    let _permit = call.service.blobs.admit(0).await?;
+    if let Some(target) = call.service.own_nodes(Some(node)).await?.pop() {
         let body = match call.header("content-length").and_then(|length| length.parse().ok()) {
             Some(length) => BoxBody::new(SizedStream::new(length, call.body.clone())),
             None if call.header("transfer-encoding").is_some() => BoxBody::new(BodyStream::new(call.body.clone())),
             None => BoxBody::new(()),
         };
         let death = async {
-            while own_nodes(call, Some(node)).await.is_ok_and(|live| !live.is_empty()) {
+            while call.service.own_nodes(Some(node)).await.is_ok_and(|live| !live.is_empty()) {
                 tokio::time::sleep(LOOK).await;
             }
         };
@@ -61,8 +60,8 @@ pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), Failure> {
 
 /// The uploads under a prefix, at this node and at all that answer. A node that asks gets those of this one, as JSON.
 pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<Vec<ListedUpload>, Failure> {
-    let (node, mut uploads) = (call.context.store.identity().id, Vec::new());
-    for upload in call.context.store.multiparts().await.map_err(Failure::of_upload)? {
+    let (node, mut uploads) = (call.service.store.identity().id, Vec::new());
+    for upload in call.service.store.multiparts().await.map_err(upload_error)? {
         // An upload may end meanwhile.
         let plan = upload.plan().await.ok().filter(|plan| plan.object.bucket == bucket && plan.object.key.starts_with(prefix));
         uploads.extend(plan.map(|plan| (plan.object.key, UploadId { upload: upload.id, node }.to_string(), plan.begun)));
@@ -71,7 +70,7 @@ pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<V
         call.answer.set(Some(HttpResponse::Ok().json(&uploads)));
         return Ok(uploads);
     }
-    let asked = stream::iter(own_nodes(call, None).await?).map(|target| ask(call, target, BoxBody::new(()), LIST_PATIENCE));
+    let asked = stream::iter(call.service.own_nodes(None).await?).map(|target| ask(call, target, BoxBody::new(()), LIST_PATIENCE));
     let mut answers = asked.buffer_unordered(ASKED_AT_ONCE);
     while let Some(answer) = answers.next().await {
         let theirs: Vec<ListedUpload> = answer.and_then(|answer| serde_json::from_slice(answer.body()).ok()).unwrap_or_default();
@@ -80,20 +79,10 @@ pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<V
     Ok(uploads)
 }
 
-/// The other live nodes of this node's owner, or only that one of them.
-async fn own_nodes(call: &Call, only: Option<NodeId>) -> Result<Vec<Target>, Failure> {
-    let targets = call.context.driver.look(move |node, _| {
-        let members = node.membership();
-        let live = members.others().filter(|(member, _)| member.state.is_live()).map(|(member, _)| member.id);
-        live.filter(|id| members.is_own(*id) && only.is_none_or(|only| only == *id)).filter_map(|id| members.target(id)).collect()
-    });
-    Ok(targets.await?)
-}
-
 async fn ask(call: &Call, target: Target, body: BoxBody, patience: Duration) -> Option<HttpResponse<Bytes>> {
-    let request = call.request.app_data::<Data<Peers>>()?.passed_on(call.context.store.identity().id, &target, call.request.head());
+    let request = call.service.peers.passed_on(call.service.store.identity().id, &target, call.request.head());
     let asking = async {
-        let mut theirs = request.timeout(patience).send_body(body).await.inspect_err(|fault| tracing::debug!("no answer: {fault}")).ok()?;
+        let mut theirs = request.timeout(patience).send_body(body).await.inspect_err(|error| tracing::debug!("no answer: {error}")).ok()?;
         let mut answer = HttpResponse::with_body(theirs.status(), theirs.body().limit(MAX_ANSWER).await.ok()?);
         *answer.headers_mut() = theirs.headers().clone();
         answer.headers_mut().remove(header::CONNECTION);

@@ -5,10 +5,10 @@
 
 use std::ops::Range;
 
+use gossip_cdn_service::multipart::MAX_PARTS;
 use gossip_cdn_store::StoredPart;
 
 use super::checksums::{Algorithm, Facts};
-use super::multipart::MAX_PARTS;
 
 const PARTS: &str = "parts";
 /// Longest text of the fact, in bytes. Every node keeps it.

@@ -60,7 +60,7 @@ impl Listing {
     }
 
     fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, Failure> {
-        let (page, owner) = (call.context.buckets.keys(bucket, self.query(after))?, has_owners.then(|| call.owner()));
+        let (page, owner) = (call.service.buckets.keys(bucket, self.query(after))?, has_owners.then(|| call.owner()));
         let listed = |object: ListedObject| dto::Object {
             key: self.text(&object.key),
             e_tag: Some(tag(object.tag, &object.hash)),

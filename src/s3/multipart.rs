@@ -1,94 +1,29 @@
-//! Multipart uploads, until they are completed. The store keeps their parts.
-//!
-//! An upload that gets no part for a week is removed ([`sweep`]).
-
-use std::fmt;
-use std::time::Duration;
+//! The operations on an unfinished multipart upload: create, upload a part, list the parts, abort.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use gossip_cdn_protocol::{NodeId, WallTime};
-use gossip_cdn_store::{Multipart, Plan, Store, StoredPart};
+use gossip_cdn_service::multipart::{MAX_PARTS, upload_error};
+use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};
-use uuid::Uuid;
 
 use super::checksums::{Algorithm, COMPOSITE, FULL, Facts, Intake, KIND, with_checksum};
 use super::errors::{Failure, failure};
-use super::read::Found;
 use super::write::{chunks, described, noted_tag};
-use super::{Answer, Call, list, seconds, timestamp};
-use gossip_cdn_server::clock;
-
-/// The highest number of a part, as in S3.
-pub(super) const MAX_PARTS: u16 = 10_000;
-/// Most unfinished uploads at one node. A guess: a list reads them all.
-const MAX_UPLOADS: usize = 10_000;
-/// An upload is removed after this time without a new part.
-const ABANDONED: Duration = Duration::from_hours(7 * 24);
-/// How often the node looks for such uploads.
-const SWEEP: Duration = Duration::from_hours(1);
-
-/// The name of an upload. It tells other nodes where its parts go.
-#[derive(Clone, Copy)]
-pub(super) struct UploadId {
-    /// A UUID of version 7, so that the uploads of a key are listed in the order in which they began.
-    pub(super) upload: Uuid,
-    pub(super) node: NodeId,
-}
-
-impl UploadId {
-    pub(super) fn read(text: &str) -> Result<Self, Failure> {
-        let id = text.split_once('.').and_then(|(upload, node)| Some(Self { upload: upload.parse().ok()?, node: node.parse().ok()? }));
-        id.ok_or_else(Failure::no_upload)
-    }
-}
-
-impl fmt::Display for UploadId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.upload, self.node)
-    }
-}
-
-/// The upload of that name, if it is for that key.
-pub(super) async fn find(store: &Store, id: &str, bucket: &str, key: &str) -> Result<(Multipart, Plan), Failure> {
-    let upload = store.multipart(UploadId::read(id)?.upload);
-    let plan = upload.plan().await.map_err(Failure::of_upload)?;
-    if plan.object.bucket == bucket && plan.object.key == key { Ok((upload, plan)) } else { Err(Failure::no_upload()) }
-}
-
-/// Removes abandoned multipart uploads, now and every hour.
-pub async fn sweep(store: Store, wall: fn() -> WallTime) {
-    loop {
-        for upload in store.multiparts().await.unwrap_or_default() {
-            if upload.touched().await.is_ok_and(|touched| touched + ABANDONED < seconds(wall()))
-                && let Err(error) = upload.remove().await
-            {
-                tracing::warn!(upload = %upload.id, "cannot remove an abandoned upload: {error}");
-            }
-        }
-        tokio::time::sleep(SWEEP).await;
-    }
-}
+use super::{Answer, Call, list, read, timestamp};
 
 pub(super) async fn create_multipart_upload(
     call: &Call,
     request: S3Request<dto::CreateMultipartUploadInput>,
 ) -> Answer<dto::CreateMultipartUploadOutput> {
     let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = request.input;
-    let (store, (mut object, media_type)) = (&call.context.store, described(call, &bucket, &key)?);
-    call.context.blobs.check_place(0).await?;
-    if store.multiparts().await.map_err(Failure::of_upload)?.len() >= MAX_UPLOADS {
-        return Err(failure!(SlowDown, "This node has {MAX_UPLOADS} unfinished uploads. Complete or abort some."));
-    }
+    let (mut object, media_type) = described(call, &bucket, &key)?;
     if let Some(algorithm) = Algorithm::of(call)? {
         let is_full = algorithm == Algorithm::Crc64 || call.header(KIND) == Some(FULL);
         object.facts.insert(KIND.to_owned(), if is_full { FULL } else { COMPOSITE }.to_owned());
         object.facts.insert(algorithm.header().to_owned(), String::new());
     }
-    let (begun, random) = (call.now(), clock::entropy().map_err(Failure::of_upload)?);
-    let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &std::array::from_fn(|n| random[n])).into_uuid();
-    store.multipart(upload).begin(Plan { object, media_type, begun }).await.map_err(Failure::of_upload)?;
-    let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(UploadId { upload, node: store.identity().id }.to_string()));
+    let id = call.service.multipart.begin(Plan { object, media_type, begun: call.now() }).await?;
+    let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(id.to_string()));
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
         bucket,
         key,
@@ -109,18 +44,18 @@ async fn put_part(
 ) -> Result<Facts, Failure> {
     let number = number.try_into().ok().filter(|number| (1..=MAX_PARTS).contains(number));
     let number = number.ok_or_else(|| failure!(InvalidArgument, "Parts have the numbers 1 to {MAX_PARTS}."))?;
-    let mut part = upload.write_part().await.map_err(Failure::of_upload)?;
+    let mut part = upload.write_part().await.map_err(upload_error)?;
     while let Some(chunk) = chunks.next().await {
-        part = part.write(&intake.take(chunk)?).await.map_err(Failure::of_upload)?;
+        part = part.write(&intake.take(chunk)?).await.map_err(upload_error)?;
     }
     let facts = intake.finish(trailers).await?;
-    part.finish(number, call.now(), facts.clone()).await.map_err(Failure::of_upload)?;
+    part.finish(number, call.now(), facts.clone()).await.map_err(upload_error)?;
     Ok(facts)
 }
 
 pub(super) async fn upload_part(call: &Call, request: S3Request<dto::UploadPartInput>) -> Answer<dto::UploadPartOutput> {
     let dto::UploadPartInput { bucket, key, upload_id, part_number, body, .. } = request.input;
-    let (upload, plan) = find(&call.context.store, &upload_id, &bucket, &key).await?;
+    let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
     let intake = Intake::of_body(call, Algorithm::among(&plan.object.facts)).await?;
     let facts = put_part(call, (upload, part_number), intake, chunks(body), request.trailing_headers).await?;
     Ok(S3Response::new(with_checksum!(facts, UploadPartOutput { e_tag: noted_tag(&facts), ..Default::default() })))
@@ -128,8 +63,8 @@ pub(super) async fn upload_part(call: &Call, request: S3Request<dto::UploadPartI
 
 pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::UploadPartCopyInput>) -> Answer<dto::UploadPartCopyOutput> {
     let dto::UploadPartCopyInput { bucket, key, upload_id, part_number, copy_source, copy_source_range, .. } = request.input;
-    let (upload, plan) = find(&call.context.store, &upload_id, &bucket, &key).await?;
-    let found = Found::source(call, &copy_source)?;
+    let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
+    let found = read::source(call, &copy_source)?;
     let size = found.payload.size;
     let range = match copy_source_range.as_deref().map(dto::Range::parse) {
         None => 0..size,
@@ -139,7 +74,7 @@ pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::Upload
         Some(Ok(dto::Range::Int { first, last: Some(last) })) if first <= last => first..last + 1,
         Some(_) => return Err(failure!(InvalidArgument, "Write the range of a copy as bytes=first-last.")),
     };
-    let bytes = found.bytes(call, range.clone()).await?;
+    let bytes = read::bytes(call, &found, range.clone()).await?;
     let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.facts)).await?;
     let facts = put_part(call, (upload, part_number), intake, bytes, None).await?;
     let result = with_checksum!(facts, CopyPartResult { e_tag: noted_tag(&facts), last_modified: timestamp(call.now()) });
@@ -148,9 +83,9 @@ pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::Upload
 
 pub(super) async fn list_parts(call: &Call, request: S3Request<dto::ListPartsInput>) -> Answer<dto::ListPartsOutput> {
     let dto::ListPartsInput { bucket, key, upload_id, max_parts, part_number_marker, .. } = request.input;
-    let (upload, _) = find(&call.context.store, &upload_id, &bucket, &key).await?;
+    let (upload, _) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
     let (after, limit) = (part_number_marker.unwrap_or_default().try_into().unwrap_or(MAX_PARTS), list::limit(max_parts)?);
-    let found = upload.parts(after, limit + 1).await.map_err(Failure::of_upload)?;
+    let found = upload.parts(after, limit + 1).await.map_err(upload_error)?;
     let listed = |part: &StoredPart| {
         let (part_number, size) = (Some(part.number.into()), part.size.try_into().ok());
         with_checksum!(part.facts, Part { e_tag: noted_tag(&part.facts), last_modified: timestamp(part.written), part_number, size })
@@ -176,8 +111,6 @@ pub(super) async fn abort_multipart_upload(
     request: S3Request<dto::AbortMultipartUploadInput>,
 ) -> Answer<dto::AbortMultipartUploadOutput> {
     let dto::AbortMultipartUploadInput { bucket, key, upload_id, .. } = request.input;
-    let (upload, _) = find(&call.context.store, &upload_id, &bucket, &key).await?;
-    let _turn = call.completions.turn(upload.id).await;
-    upload.remove().await.map_err(Failure::of_upload)?;
+    call.service.multipart.abort(&upload_id, &bucket, &key).await?;
     Ok(S3Response::new(Default::default()))
 }

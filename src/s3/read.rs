@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::object::{HEADERS, TAG};
-use gossip_cdn_protocol::{BlobId, ContentHash, Payload, VersionId};
-use gossip_cdn_store::Moment;
+use gossip_cdn_protocol::{ContentHash, Payload};
+use gossip_cdn_service::read::Found;
 use http1::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, dto};
 use send_wrapper::SendWrapper;
@@ -15,9 +15,7 @@ use super::checksums::{CHECKSUM, Facts, KIND, with_checksum};
 use super::conditions::is_modified;
 use super::errors::{Failure, failure};
 use super::{Answer, Call, layout, list, seconds, timestamp};
-use crate::blobs::Opened;
-use crate::http::download;
-use crate::http::errors::Fault;
+use gossip_cdn_service::Error;
 
 /// S3's name for the one version of an object in a bucket without versioning.
 pub(super) const NO_VERSION: &str = "null";
@@ -46,94 +44,79 @@ pub(super) fn check_name(key: &str, version: Option<&str>) -> Result<(), Failure
 }
 
 /// The winner of a key.
-pub(super) struct Found {
-    blob: BlobId,
-    pub(super) version: VersionId,
-    pub(super) payload: Payload,
-    moment: Moment,
+pub(super) fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, Failure> {
+    check_name(key, version)?;
+    call.service.find_live(call.service.buckets.id(bucket, key))?.map_or_else(|| call.bucket(bucket).and(Err(Failure::no_key())), Ok)
 }
 
-impl Found {
-    pub(super) fn at(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Self, Failure> {
-        check_name(key, version)?;
-        let blob = call.context.buckets.id(bucket, key);
-        let found = call.context.store.moment(blob)?.and_then(|(record, moment)| {
-            let winner = record.winner()?;
-            Some(Self { blob, version: winner.id(), payload: winner.content.payload()?.clone(), moment })
-        });
-        found.map_or_else(|| call.bucket(bucket).and(Err(Failure::no_key())), Ok)
-    }
+/// The source of a copy, if it meets the conditions of the request.
+pub(super) fn source(call: &Call, source: &dto::CopySource) -> Result<Found, Failure> {
+    let dto::CopySource::Bucket { bucket, key, version_id } = source else {
+        return Err(failure!(NotImplemented, "The source of a copy must be a bucket and a key."));
+    };
+    let found = find(call, bucket, key, version_id.as_deref())?;
+    if is_modified(call, "x-amz-copy-source-", &found)? { Ok(found) } else { Err(Failure::precondition()) }
+}
 
-    /// The source of a copy, if it meets the conditions of the request.
-    pub(super) fn source(call: &Call, source: &dto::CopySource) -> Result<Self, Failure> {
-        let dto::CopySource::Bucket { bucket, key, version_id } = source else {
-            return Err(failure!(NotImplemented, "The source of a copy must be a bucket and a key."));
-        };
-        let found = Self::at(call, bucket, key, version_id.as_deref())?;
-        if is_modified(call, "x-amz-copy-source-", &found)? { Ok(found) } else { Err(Failure::precondition()) }
-    }
+/// The bytes of a range, for a copy.
+pub(super) async fn bytes(
+    call: &Call,
+    found: &Found,
+    range: Range<u64>,
+) -> Result<impl Stream<Item = Result<Bytes, Failure>> + Unpin, Failure> {
+    let opened = call.service.open(found, range.start).await?;
+    Ok(Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into()))))
+}
 
-    /// The bytes of a range, for a copy.
-    pub(super) async fn bytes(self, call: &Call, range: Range<u64>) -> Result<impl Stream<Item = Result<Bytes, Failure>> + Unpin, Failure> {
-        let opened = self.open(call, range.start).await?;
-        Ok(Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Fault::Disk(error).into()))))
+/// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
+fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), Failure> {
+    let (Payload { size, media_type, object, .. }, facts) = (&found.payload, facts_of(&found.payload));
+    let tag = format!("\"{}\"", tag_of(&found.payload).value());
+    let mut headers = HeaderMap::with_capacity(8);
+    add(&mut headers, "etag", &tag);
+    add(&mut headers, "last-modified", &httpdate::fmt_http_date(seconds(found.version.stamp.wall())));
+    if !is_modified(call, "", found)? {
+        let mut error = S3Error::new(S3ErrorCode::NotModified);
+        error.set_headers(headers);
+        return Err(Failure(error));
     }
+    // Shared caches must not give a signed answer to others, or keep it beyond the end of its URL.
+    add(&mut headers, "vary", "Authorization, Origin");
+    if call.access_key.get().is_some() && call.header("authorization").is_none() {
+        add(&mut headers, "cache-control", "private");
+    }
+    let kept = object.iter().flat_map(|object| &object.headers).map(|(name, value)| (name.as_str(), value));
+    for (name, value) in kept.chain([("content-type", media_type)]) {
+        add(&mut headers, name, value);
+    }
+    let (range, checksum) = match (range.filter(|_| call.header("if-range").is_none_or(|held| held == tag)), part) {
+        (None, None) => (None, None),
+        (Some(range), None) => (Some(range.check(*size).map_err(|_| Error::Range(*size))?), None),
+        (None, Some(number)) => part_of(found, number, &mut headers)?.unzip(),
+        (Some(_), Some(_)) => return Err(failure!(InvalidRequest, "Ask for a range or for a part, not for both.")),
+    };
+    let is_wanted = range.is_none() && call.header("x-amz-checksum-mode").is_some();
+    for (name, value) in
+        checksum.as_ref().or(is_wanted.then_some(facts)).into_iter().flatten().filter(|(name, _)| name.starts_with(CHECKSUM))
+    {
+        add(&mut headers, name, value);
+    }
+    if let Some(range) = range.as_ref().filter(|range| !range.is_empty()) {
+        add(&mut headers, "content-range", &format!("bytes {}-{}/{size}", range.start, range.end - 1));
+    }
+    let range = range.unwrap_or(0..*size);
+    add(&mut headers, "content-length", &(range.end - range.start).to_string());
+    add(&mut headers, "accept-ranges", "bytes");
+    Ok((headers, range))
+}
 
-    async fn open(self, call: &Call, from: u64) -> Result<Opened, Failure> {
-        let here = self.moment.payload(self.payload.hash)?;
-        Ok(download::open(&call.request, &call.context, (self.blob, self.version), &self.payload, here, from).await?)
-    }
-
-    /// Judges the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
-    fn select(&self, call: &Call, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), Failure> {
-        let (Payload { size, media_type, object, .. }, facts) = (&self.payload, facts_of(&self.payload));
-        let tag = format!("\"{}\"", tag_of(&self.payload).value());
-        let mut headers = HeaderMap::with_capacity(8);
-        add(&mut headers, "etag", &tag);
-        add(&mut headers, "last-modified", &httpdate::fmt_http_date(seconds(self.version.stamp.wall())));
-        if !is_modified(call, "", self)? {
-            let mut error = S3Error::new(S3ErrorCode::NotModified);
-            error.set_headers(headers);
-            return Err(Failure(error));
-        }
-        // Shared caches must not give a signed answer to others, or keep it beyond the end of its URL.
-        add(&mut headers, "vary", "Authorization, Origin");
-        if call.signer.get().is_some() && call.header("authorization").is_none() {
-            add(&mut headers, "cache-control", "private");
-        }
-        let kept = object.iter().flat_map(|object| &object.headers).map(|(name, value)| (name.as_str(), value));
-        for (name, value) in kept.chain([("content-type", media_type)]) {
-            add(&mut headers, name, value);
-        }
-        let (range, checksum) = match (range.filter(|_| call.header("if-range").is_none_or(|held| held == tag)), part) {
-            (None, None) => (None, None),
-            (Some(range), None) => (Some(range.check(*size).map_err(|_| Fault::Range(*size))?), None),
-            (None, Some(number)) => self.part(number, &mut headers)?.unzip(),
-            (Some(_), Some(_)) => return Err(failure!(InvalidRequest, "Ask for a range or for a part, not for both.")),
-        };
-        let is_wanted = range.is_none() && call.header("x-amz-checksum-mode").is_some();
-        for (name, value) in
-            checksum.as_ref().or(is_wanted.then_some(facts)).into_iter().flatten().filter(|(name, _)| name.starts_with(CHECKSUM))
-        {
-            add(&mut headers, name, value);
-        }
-        if let Some(range) = range.as_ref().filter(|range| !range.is_empty()) {
-            add(&mut headers, "content-range", &format!("bytes {}-{}/{size}", range.start, range.end - 1));
-        }
-        let range = range.unwrap_or(0..*size);
-        add(&mut headers, "content-length", &(range.end - range.start).to_string());
-        add(&mut headers, "accept-ranges", "bytes");
-        Ok((headers, range))
-    }
-
-    /// The bytes and the checksum of a part; `None` if it is the whole object.
-    fn part(&self, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Facts)>, Failure> {
-        let (facts, missing) = (facts_of(&self.payload), || failure!(InvalidPart, "The object has no part {number}."));
-        let Some(parts) = layout::parts(facts, self.payload.size) else { return if number == 1 { Ok(None) } else { Err(missing()) } };
-        add(headers, "x-amz-mp-parts-count", &parts.len().to_string());
-        facts.get(KIND).inspect(|kind| add(headers, KIND, kind));
-        (1..).zip(parts).find(|(found, _)| *found == number).map(|(_, part)| Some(part)).ok_or_else(missing)
-    }
+/// The bytes and the checksum of a part; `None` if it is the whole object.
+fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Facts)>, Failure> {
+    let (facts, missing) = (facts_of(&found.payload), || failure!(InvalidPart, "The object has no part {number}."));
+    let Some(parts) = layout::parts(facts, found.payload.size) else { return if number == 1 { Ok(None) } else { Err(missing()) } };
+    add(headers, "x-amz-mp-parts-count", &parts.len().to_string());
+    facts.get(KIND).inspect(|kind| add(headers, KIND, kind));
+    (1..).zip(parts).find(|(found, _)| *found == number).map(|(_, part)| Some(part)).ok_or_else(missing)
 }
 
 /// Adds a header, unless a peer's record has one that HTTP cannot carry.
@@ -145,15 +128,15 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) {
 
 pub(super) async fn get_object(call: &Call, request: S3Request<dto::GetObjectInput>) -> Answer<dto::GetObjectOutput> {
     let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = request.input;
-    let found = Found::at(call, &bucket, &key, version_id.as_deref())?;
-    let (mut headers, range) = found.select(call, range, part_number)?;
+    let found = find(call, &bucket, &key, version_id.as_deref())?;
+    let (mut headers, range) = select(call, &found, range, part_number)?;
     // `s3s` sets the headers that the query overrides.
     for (name, _) in &call.parameters {
         let name = name.strip_prefix("response-").filter(|name| *name == "content-type" || HEADERS.contains(name));
         name.map(|name| headers.remove(name));
     }
-    let opened = found.open(call, range.start).await?;
-    call.context.blobs.counts.downloaded_bytes.inc_by(range.end - range.start);
+    let opened = call.service.open(&found, range.start).await?;
+    call.service.blobs.counts.downloaded_bytes.inc_by(range.end - range.start);
     let body = match opened.at_once(&range) {
         Some(bytes) => s3s::Body::from(bytes).into(),
         None => dto::StreamingBlob::wrap(SendWrapper::new(Box::pin(opened.stream(range)))),
@@ -164,7 +147,7 @@ pub(super) async fn get_object(call: &Call, request: S3Request<dto::GetObjectInp
 
 pub(super) async fn head_object(call: &Call, request: S3Request<dto::HeadObjectInput>) -> Answer<dto::HeadObjectOutput> {
     let dto::HeadObjectInput { bucket, key, version_id, range, part_number, .. } = request.input;
-    let (headers, _) = Found::at(call, &bucket, &key, version_id.as_deref())?.select(call, range, part_number)?;
+    let (headers, _) = select(call, &find(call, &bucket, &key, version_id.as_deref())?, range, part_number)?;
     Ok(S3Response::with_headers(Default::default(), headers))
 }
 
@@ -173,7 +156,7 @@ pub(super) async fn get_object_attributes(
     request: S3Request<dto::GetObjectAttributesInput>,
 ) -> Answer<dto::GetObjectAttributesOutput> {
     let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = request.input;
-    let Found { version, payload, .. } = Found::at(call, &bucket, &key, version_id.as_deref())?;
+    let Found { version, payload, .. } = find(call, &bucket, &key, version_id.as_deref())?;
     let (facts, limit) = (facts_of(&payload), list::limit(max_parts)?);
     let object_parts = layout::parts(facts, payload.size).map(|parts| {
         let total_parts_count = parts.len().try_into().ok();
@@ -199,5 +182,5 @@ pub(super) async fn get_object_attributes(
 /// Objects keep no tags. The AWS CLI asks for them before it copies a large object.
 pub(super) async fn get_object_tagging(call: &Call, request: S3Request<dto::GetObjectTaggingInput>) -> Answer<dto::GetObjectTaggingOutput> {
     let dto::GetObjectTaggingInput { bucket, key, version_id, .. } = request.input;
-    Found::at(call, &bucket, &key, version_id.as_deref()).map(|_| S3Response::new(Default::default()))
+    find(call, &bucket, &key, version_id.as_deref()).map(|_| S3Response::new(Default::default()))
 }

@@ -1,18 +1,20 @@
 //! Writing, copying and deleting objects.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::object::{Object, TAG, is_kept_header};
+use gossip_cdn_protocol::object::{Object, TAG};
 use gossip_cdn_protocol::version::MAX_TEXT;
+use gossip_cdn_service::{media, objects};
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};
 
 use super::checksums::{Algorithm, FULL, Facts, Intake, KIND, cut, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{Failure, failure};
-use super::read::{Found, check_name};
+use super::read::{self, check_name};
 use super::{Answer, Call, timestamp};
-use crate::blobs::Arrived;
-use crate::http::media;
+use gossip_cdn_service::blobs::Arrived;
 
 /// Most keys of one `DeleteObjects`, as in S3.
 const MAX_DELETES: usize = 1000;
@@ -23,20 +25,17 @@ const DELETES_AT_ONCE: usize = 64;
 pub(super) fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object, String), Failure> {
     call.bucket(bucket)?;
     check_name(key, None)?;
-    let mut object = Object::new(bucket, key);
-    let kept = call.request.headers().keys().map(|name| name.as_str()).filter(|name| is_kept_header(name));
-    object.headers = kept.filter_map(|name| Some((name.to_owned(), call.header(name)?.to_owned()))).collect();
-    if call.parameter("X-Amz-Signature").is_some() {
-        // The AWS SDK for JavaScript moves metadata into the query of a presigned URL.
-        let signed = call.parameters.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
-        object.headers.extend(signed.filter(|(name, _)| is_kept_header(name)));
-    }
+    // The AWS SDK for JavaScript moves metadata into the query of a presigned URL. There it replaces a header.
+    let query = call.parameter("X-Amz-Signature").into_iter().flat_map(|_| &call.parameters);
+    let query: BTreeMap<_, _> = query.map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes())).collect();
+    let headers = call.request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let lines = headers.filter(|(name, _)| !query.contains_key(*name)).chain(query.iter().map(|(name, value)| (name.as_str(), *value)));
+    let mut object = objects::describe(bucket, key, lines)?;
     if let Some((name, codings)) = object.headers.remove_entry("content-encoding") {
         // This coding belongs to the request, not to the object.
         let codings = codings.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
         object.headers.extend((!codings.is_empty()).then(|| (name, codings.trim().to_owned())));
     }
-    object.validate().map_err(Failure::of_object)?;
     match call.header("content-type").filter(|declared| !declared.is_empty()) {
         None => Ok((object, media::media_type(None, Some(key))?)),
         Some(declared) if declared.len() <= MAX_TEXT && !declared.contains(char::is_control) => Ok((object, declared.to_owned())),
@@ -61,7 +60,7 @@ async fn put(
     chunks: impl Stream<Item = Result<Bytes, Failure>> + Unpin,
     trailers: Option<TrailingHeaders>,
 ) -> Result<Facts, Failure> {
-    let stored = call.context.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
+    let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
     let mut facts = intake.finish(trailers).await?;
     facts.extend(Algorithm::among(&facts).map(|_| (KIND.to_owned(), FULL.to_owned())));
     object.facts = facts.clone();
@@ -69,8 +68,8 @@ async fn put(
     call.bucket(&object.bucket)?;
     let expected = Preconditions::of(call);
     let condition = expected.condition(call, &object.bucket, &object.key)?;
-    let written = call.context.buckets.put(Arrived::of_object(stored, media_type, object), condition).await;
-    written.map(|()| facts).map_err(|fault| unwritten(fault, expected.tag.is_some()))
+    let written = call.service.buckets.put(Arrived::of_object(stored, media_type, object), condition).await;
+    written.map(|()| facts).map_err(|error| unwritten(error, expected.tag.is_some()))
 }
 
 pub(super) async fn put_object(call: &Call, request: S3Request<dto::PutObjectInput>) -> Answer<dto::PutObjectOutput> {
@@ -83,7 +82,7 @@ pub(super) async fn put_object(call: &Call, request: S3Request<dto::PutObjectInp
 pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectInput>) -> Answer<dto::CopyObjectOutput> {
     let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = request.input;
     let (mut object, mut media_type) = described(call, &bucket, &key)?;
-    let found = Found::source(call, &copy_source)?;
+    let found = read::source(call, &copy_source)?;
     let (size, source) = (found.payload.size, found.payload.object.clone().unwrap_or_default());
     if metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE) {
         if (source.bucket, source.key) == (bucket, key) {
@@ -91,7 +90,7 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
         }
         (object.headers, media_type) = (source.headers, found.payload.media_type.clone());
     }
-    let bytes = found.bytes(call, 0..size).await?;
+    let bytes = read::bytes(call, &found, 0..size).await?;
     let facts = put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.facts)).await?, bytes, None).await?;
     let result =
         with_checksum!(facts, CopyObjectResult { e_tag: noted_tag(&facts), last_modified: timestamp(call.now()), checksum_type: None });
@@ -101,7 +100,7 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
 /// Succeeds also if there is no such object, as in S3.
 async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), Failure> {
     check_name(key, version)?;
-    call.context.buckets.delete(bucket, key, &expected.condition(call, bucket, key)?).await?;
+    call.service.buckets.delete(bucket, key, &expected.condition(call, bucket, key)?).await?;
     Ok(())
 }
 

@@ -6,5 +6,6 @@ pub mod headers;
 pub mod keys;
 pub mod links;
 pub mod map;
+pub mod placement;
 pub mod size;
 pub mod time;

@@ -14,6 +14,7 @@
 //! | [`tls`], [`certificate`] | the keys with which nodes know each other; the certificate for browsers |
 //! | [`tasks`] | work that must finish even if its request does not |
 //! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
+//! | [`transport`] | whether a client is local, and whether its request was encrypted |
 //! | [`content_policy`] | what a browser may do with a stored file |
 //! | [`clock`] | the only reader of the operating system's time and entropy |
 //! | [`logging`], [`signals`] | the log on stderr; SIGINT, SIGTERM and SIGHUP |
@@ -58,3 +59,4 @@ pub mod stream;
 pub mod tasks;
 pub mod timeout;
 pub mod tls;
+pub mod transport;

@@ -16,7 +16,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpMessage as _, HttpRequest, ResponseError as _};
+use actix_web::{Error, HttpMessage as _, HttpRequest};
 use rand::TryRng;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
@@ -112,7 +112,8 @@ fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, id: Option<&st
     let problem = match answer.response().error() {
         Some(error) => {
             let problem = error.as_error::<Problem>().cloned().unwrap_or_else(|| Problem::of_error(error));
-            log(&problem);
+            let is_internal = status.is_server_error() && status != StatusCode::SERVICE_UNAVAILABLE;
+            problem.private_message().inspect(|cause| log_cause(problem.kind(), cause, is_internal));
             problem
         }
         // It has no body, such as the framework's own 405.
@@ -136,13 +137,12 @@ fn is_for_people(request: &HttpRequest) -> bool {
     request.method() == Method::GET && request.headers().get(header::ACCEPT).is_some_and(wishes)
 }
 
-/// Logs the private message of a problem, if it has one.
-pub fn log(problem: &Problem) {
-    let Some(private) = problem.private_message() else { return };
-    if problem.status_code().is_server_error() && problem.status_code() != StatusCode::SERVICE_UNAVAILABLE {
-        tracing::error!(kind = problem.kind(), "{private}");
+/// Logs the details of an error that the client does not get: as an error if the node is to blame, else for debugging.
+pub fn log_cause(kind: &str, cause: &dyn std::fmt::Display, is_internal: bool) {
+    if is_internal {
+        tracing::error!(kind, "{cause}");
     } else {
-        tracing::debug!(kind = problem.kind(), "{private}");
+        tracing::debug!(kind, "{cause}");
     }
 }
 

@@ -3,51 +3,57 @@
 //! The scripts of such a bucket run, and can send any request to that name. So no such request reaches an API of the
 //! node.
 
-use actix_web::http::Method;
+use crate::http::errors::HttpError;
+use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
 
-use crate::http::errors::Fault;
 use crate::http::keys::KeyPath;
-use crate::http::{Context, auth, download, page};
+use crate::http::{auth, download, page};
 use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::Service;
 
 /// A request to the name of a bucket.
 pub struct Site<'request> {
     request: &'request HttpRequest,
-    context: &'request Data<Context>,
+    service: &'request Data<Service>,
     bucket: &'request str,
 }
 
 impl<'request> Site<'request> {
     /// `None` if the request names another host.
     pub fn of(request: &'request HttpRequest) -> Option<Self> {
-        let context = request.app_data::<Data<Context>>().filter(|context| !context.settings.sites.is_empty())?;
-        Some(Self { request, context, bucket: context.settings.sites.get(&guard::host_name(request.head())?)? })
+        let service = request.app_data::<Data<Service>>().filter(|service| !service.settings.sites.is_empty())?;
+        Some(Self { request, service, bucket: service.settings.sites.get(&guard::host_name(request.head())?)? })
     }
 
     /// Answers the request from the bucket.
     pub async fn serve(self) -> HttpResponse {
-        answer(self.request, self.context, self.bucket).await.unwrap_or_else(HttpResponse::from_error)
+        answer(self.request, self.service, self.bucket).await.unwrap_or_else(HttpResponse::from_error)
     }
 }
 
-async fn answer(request: &HttpRequest, context: &Data<Context>, bucket: &str) -> Result<HttpResponse, Problem> {
+async fn answer(request: &HttpRequest, service: &Data<Service>, bucket: &str) -> Result<HttpResponse, HttpError> {
     match *request.method() {
         Method::GET | Method::HEAD => {}
         Method::OPTIONS => return Ok(download::allowed()),
-        _ => return Err(Fault::OnlyRead.into()),
+        _ => {
+            let why = "This host name only serves a bucket. Send changes to the node's own address.";
+            return Err(HttpError(
+                Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", why).header("Allow", "GET, HEAD, OPTIONS"),
+            ));
+        }
     }
     // Lists and problems need their style.
     if let Some(name) = request.path().strip_prefix("/-/assets/") {
-        return page::ASSETS.answer(request, name);
+        return page::ASSETS.answer(request, name).map_err(HttpError);
     }
-    let path = KeyPath::new(context.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
-    let reach = auth::admit(request, context, Some(&path), None).await?;
-    let answer = super::answer(request, context, &path, Stage::Site).await;
+    let path = KeyPath::new(service.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
+    let exposure = auth::admit(request, service, Some(&path), None).await?;
+    let answer = super::answer(request, service, &path, Stage::Site).await;
     let mut answer = answer.map_err(download::shared).unwrap_or_else(HttpResponse::from_error);
-    reach.confine(answer.headers_mut());
+    auth::confine(exposure, answer.headers_mut());
     Ok(answer)
 }

@@ -4,25 +4,25 @@ use actix_web::HttpResponse;
 use gossip_cdn_server::page::{Page, Size, Text};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
-use crate::http::Context;
 use crate::http::described::written;
-use crate::http::errors::Fault;
 use crate::http::keys::KeyPath;
 use crate::http::page::ASSETS;
 use gossip_cdn_schema::keys::escaped;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// Most entries of one page.
 const LIMIT: usize = 1000;
 
 /// The page of a folder's list that follows the key `after`.
-pub(super) fn answer(context: &Context, path: &KeyPath, after: &str) -> Result<HttpResponse, Fault> {
-    let page = context.store.objects(path.owner, &path.bucket, KeyQuery { prefix: &path.key, delimiter: "/", after, limit: LIMIT })?;
+pub(super) fn answer(service: &Service, path: &KeyPath, after: &str) -> Result<HttpResponse, Error> {
+    let page = service.store.objects(path.owner, &path.bucket, KeyQuery { prefix: &path.key, delimiter: "/", after, limit: LIMIT })?;
     let entry = |key: &str, facts: &str| {
         let name = key.strip_prefix(&path.key).unwrap_or(key);
         format!("<li><a href=\"./{}\">{}</a><span class=\"soft\">{facts}</span></li>\n", escaped(name), Text(name))
     };
     let file = |object: &ListedObject| {
-        let time = written(object.stamp, (context.wall)());
+        let time = written(object.stamp, (service.wall)());
         entry(&object.key, &format!("{} · <time datetime=\"{time}\">{time:.10}</time>", Size(object.size)))
     };
     // Some S3 clients mark a folder with an empty object of its name.

@@ -14,17 +14,17 @@ use actix_web::http::{Method, header};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_server::problem::Problem;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use rawzip::ZipArchiveWriter;
 use rawzip::time::UtcDateTime;
 use tokio::sync::{Semaphore, mpsc};
 
+use crate::http::State;
 use crate::http::disposition::content_disposition;
-use crate::http::errors::Fault;
 use crate::http::keys::KeyPath;
-use crate::http::{Context, download};
 use gossip_cdn_schema::keys::{base_name, is_folder};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 
 /// Most files of one archive.
 const MAX_FILES: usize = 10_000;
@@ -34,7 +34,7 @@ const MEDIA_TYPE: &str = "application/zip";
 
 /// The places for archives that are being written.
 #[derive(Clone)]
-pub(in crate::http) struct Zips(Arc<Semaphore>);
+pub(crate) struct Zips(Arc<Semaphore>);
 
 impl Default for Zips {
     fn default() -> Self {
@@ -43,13 +43,14 @@ impl Default for Zips {
 }
 
 /// Answers with all files in a folder and below it.
-pub(super) fn answer(request: &HttpRequest, context: &Data<Context>, folder: &KeyPath) -> Result<HttpResponse, Fault> {
-    let place = Arc::clone(&context.zips.0).try_acquire_owned().map_err(|_| Fault::TooManyZips)?;
+pub(super) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
+    let busy = |_| Error::Busy(10, "This node is sending as many archives as it can at once; try again later.".to_owned());
+    let place = Arc::clone(&State::of(request)?.zips.0).try_acquire_owned().map_err(busy)?;
     let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };
-    let page = context.store.objects(folder.owner, &folder.bucket, query)?;
+    let page = service.store.objects(folder.owner, &folder.bucket, query)?;
     if page.next.is_some() {
         let detail = format!("A zip may have at most {MAX_FILES} files. Download the folders in this one, or use an S3 client.");
-        return Err(Fault::Bad("too-many-files", detail));
+        return Err(Error::Invalid("too-many-files", detail));
     }
     let name = format!("{}.zip", base_name(format!("{}/{}", folder.bucket, folder.key).trim_end_matches('/')));
     let mut answer = HttpResponse::Ok();
@@ -61,8 +62,7 @@ pub(super) fn answer(request: &HttpRequest, context: &Data<Context>, folder: &Ke
         return Ok(answer.streaming(stream::empty::<io::Result<Bytes>>()));
     }
     let (client, mut chunks) = mpsc::channel(1);
-    let archive =
-        Archive { request: request.clone(), context: context.clone(), folder: folder.clone(), unsent: RefCell::default(), client };
+    let archive = Archive { service: service.clone(), folder: folder.clone(), unsent: RefCell::default(), client };
     let writing = stream::once(Box::pin(async move {
         let _place = place;
         archive.write_files(&page.objects).await.err().map(Err)
@@ -73,8 +73,7 @@ pub(super) fn answer(request: &HttpRequest, context: &Data<Context>, folder: &Ke
 
 /// An archive on its way to a client.
 struct Archive {
-    request: HttpRequest,
-    context: Data<Context>,
+    service: Data<Service>,
     folder: KeyPath,
     /// What the library has written since the last chunk of a payload.
     unsent: RefCell<Vec<u8>>,
@@ -92,16 +91,17 @@ impl Archive {
     }
 
     async fn write_file(&self, zip: &mut ZipArchiveWriter<&Self>, key: &str) -> io::Result<()> {
-        let found = download::open_winner(&self.request, &self.context, self.folder.with_key(key.to_owned()).id()).await;
-        let Some((version, payload, opened)) = found.map_err(|fault| io::Error::other(Problem::from(fault)))? else { return Ok(()) };
+        let failed = |error: Error| io::Error::other(error.describe().2);
+        let Some(found) = self.service.find_live(self.folder.with_key(key.to_owned()).id()).map_err(failed)? else { return Ok(()) };
+        let (version, payload, opened) = (found.version, &found.payload, self.service.open(&found, 0).await.map_err(failed)?);
         // On Windows these characters would lead out of the folder.
         let name = key.strip_prefix(&self.folder.key).unwrap_or(key).replace(['\\', ':'], "_");
-        let modified = UtcDateTime::from_unix((version.stamp.wall().min((self.context.wall)()).0 / 1000).cast_signed());
+        let modified = UtcDateTime::from_unix((version.stamp.wall().min((self.service.wall)()).0 / 1000).cast_signed());
         let (entry, config) = zip.new_file(name).last_modified(modified).unix_permissions(0o100_644).start().map_err(io::Error::other)?;
         let (mut file, mut chunks) = (config.wrap(entry), pin!(opened.stream(0..payload.size)));
         while let Some(chunk) = chunks.try_next().await? {
             file.write_all(&chunk)?;
-            self.context.blobs.counts.downloaded_bytes.inc_by(chunk.len() as u64);
+            self.service.blobs.counts.downloaded_bytes.inc_by(chunk.len() as u64);
             self.send().await?;
         }
         file.finish().and_then(|(entry, sums)| entry.finish(sums)).map_err(io::Error::other)?;

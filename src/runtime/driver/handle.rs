@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::admission::{Expulsion, NotAdmitted};
-use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerFault};
+use gossip_cdn_protocol::grant::Invalid;
+use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault, PairSecret};
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
     AdoptFault, CallFault, ForgetFault, Holders, MemberView, NoHolder, Refusal, Said, Say, SayFault, Status, Write, WriteFault, Written,
 };
-use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault};
+use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault, PlacementStatus};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault, VersionId};
@@ -196,6 +197,24 @@ impl Handle {
     /// The status of this node.
     pub async fn status(&self) -> Result<Status, Stopped> {
         self.look(Node::status).await?.map_err(|_| Stopped)
+    }
+
+    /// The state of placement at this node.
+    pub async fn placement(&self) -> Result<PlacementStatus, Stopped> {
+        self.look(|node, _| node.placement()).await
+    }
+
+    /// The grants of this node's owner, each with the result of checking it now.
+    pub async fn grants(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Stopped> {
+        self.look(|node, now| {
+            node.ledger().entries().iter().map(|entry| (LedgerEntry::clone(entry), node.check_grant(&entry.grant, now))).collect()
+        })
+        .await
+    }
+
+    /// A key pair's secret, bound to the number of expulsions so far: the pair expires at the next one.
+    pub async fn pair_secret(&self, secret: String) -> Result<PairSecret, Stopped> {
+        self.look(|node, _| PairSecret { secret, expulsions: node.expulsions() }).await
     }
 
     /// The members that this node knows, itself included.

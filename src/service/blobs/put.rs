@@ -21,7 +21,8 @@ use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_store::Stored;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{BlobFault, Blobs, Condition, Copies};
+use super::{Blobs, Condition, Copies};
+use crate::Error;
 
 /// How many bytes to receive between two checks of the room.
 const ROOM_STEP: u64 = 64 << 20;
@@ -51,32 +52,32 @@ impl Arrived {
 
 impl Blobs {
     /// Refuses a payload that is larger than the limit.
-    pub fn check_size(&self, size: u64) -> Result<(), BlobFault> {
-        if size > self.limits.max_blob { Err(BlobFault::TooLarge(self.limits.max_blob)) } else { Ok(()) }
+    pub fn check_size(&self, size: u64) -> Result<(), Error> {
+        if size > self.limits.max_blob { Err(Error::TooLarge(self.limits.max_blob)) } else { Ok(()) }
     }
 
     /// Admits an upload of `bytes` bytes, as far as its length is known. The caller holds the permit until they are
     /// here.
-    pub async fn admit(&self, bytes: u64) -> Result<OwnedSemaphorePermit, BlobFault> {
+    pub async fn admit(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
         self.check_room(bytes)?;
         if bytes > UNASKED_MAX {
             self.check_place(bytes).await?;
         }
-        Arc::clone(&self.uploads).try_acquire_owned().map_err(|_| BlobFault::TooManyUploads)
+        Arc::clone(&self.uploads).try_acquire_owned().map_err(|_| Error::TooManyUploads)
     }
 
     /// Refuses an upload of that size if its write would be refused: this node is being drained, or too few have room.
-    pub async fn check_place(&self, size: u64) -> Result<(), BlobFault> {
-        let lack = self.driver.look(move |node, _| node.lack_of_place(size)).await.map_err(|_| BlobFault::Stopped)?;
+    pub async fn check_place(&self, size: u64) -> Result<(), Error> {
+        let lack = self.driver.look(move |node, _| node.lack_of_place(size)).await.map_err(|_| Error::Stopped)?;
         lack.map_or(Ok(()), |why| Err(WriteFault::NoPlace(why).into()))
     }
 
-    fn check_room(&self, bytes: u64) -> Result<(), BlobFault> {
-        if self.store.room_for(bytes).map_err(BlobFault::Disk)? { Ok(()) } else { Err(BlobFault::DiskFull) }
+    fn check_room(&self, bytes: u64) -> Result<(), Error> {
+        if self.store.room_for(bytes).map_err(Error::Disk)? { Ok(()) } else { Err(Error::DiskFull) }
     }
 
     /// Receives one whole payload, without publishing it.
-    pub async fn receive<E: From<BlobFault>>(&self, mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<Stored, E> {
+    pub async fn receive<E: From<Error>>(&self, mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<Stored, E> {
         let mut upload = self.store.upload();
         let (mut size, mut unlooked) = (0_u64, 0_u64);
         while let Some(chunk) = chunks.next().await {
@@ -90,9 +91,9 @@ impl Blobs {
                 self.check_room(0)?;
                 self.check_place(size).await?;
             }
-            upload.write(chunk).await.map_err(BlobFault::of_disk)?;
+            upload.write(chunk).await.map_err(Error::of_disk)?;
         }
-        Ok(upload.finish().await.map_err(BlobFault::of_disk)?)
+        Ok(upload.finish().await.map_err(Error::of_disk)?)
     }
 
     /// Publishes payloads under `blob`, or each under a new id. The writes run together, so that they share commits.
@@ -102,16 +103,16 @@ impl Blobs {
         arrived: Vec<Arrived>,
         condition: Condition,
         copies: Copies,
-    ) -> Result<Vec<Written>, BlobFault> {
+    ) -> Result<Vec<Written>, Error> {
         let blobs = self.clone();
         let publishing = async move {
             let writes = arrived.into_iter().map(|arrived| blobs.put(blob, arrived, &condition, copies));
             join_all(writes).await.into_iter().collect()
         };
-        self.tasks.spawn(publishing).await.map_err(|_| BlobFault::Stopped)?
+        self.tasks.spawn(publishing).await.map_err(|_| Error::Stopped)?
     }
 
-    async fn put(&self, blob: Option<BlobId>, arrived: Arrived, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
+    async fn put(&self, blob: Option<BlobId>, arrived: Arrived, condition: &Condition, copies: Copies) -> Result<Written, Error> {
         let Arrived { stored: Stored { hash, sha256, size, life, pin }, media_type, file_name, object } = arrived;
         let payload = Payload { hash, sha256, size, media_type, file_name, object };
         let write = Write { blob, change: Change::Put(payload), condition: None, copies: copies.wanted, timeout: copies.timeout };
@@ -122,10 +123,10 @@ impl Blobs {
         let written = self.write(write, condition, Some(life)).await;
         // From here on, only a record can keep the payload.
         drop(pin);
-        let written = written.map_err(|fault| {
+        let written = written.map_err(|error| {
             // The disk may have become full since the upload began.
-            let is_full = matches!(fault, WriteFault::Store(_)) && matches!(self.store.room_for(0), Ok(false));
-            if is_full { BlobFault::DiskFull } else { BlobFault::Write(fault) }
+            let is_full = matches!(error, WriteFault::Store(_)) && matches!(self.store.room_for(0), Ok(false));
+            if is_full { Error::DiskFull } else { error.into() }
         })?;
         self.counts.uploads.inc();
         self.counts.uploaded_bytes.inc_by(size);

@@ -146,7 +146,7 @@ mod tests {
         (Arc::new(file), bytes)
     }
 
-    #[actix_web::test]
+    #[tokio::test]
     async fn a_body_has_exactly_the_bytes_asked_for_in_growing_chunks() {
         let (file, bytes) = file(5 << 20);
         let chunks: Vec<Bytes> = read(Source::File(file), 3..(5 << 20) - 7).try_collect().await.unwrap();
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[cfg(target_os = "linux")]
-    #[actix_web::test]
+    #[tokio::test]
     async fn what_is_in_memory_comes_in_chunks_that_stay_in_the_caches() {
         let (file, bytes) = file(1 << 20);
         let mut buffer = vec![0; 1 << 20];
@@ -168,14 +168,14 @@ mod tests {
         }
     }
 
-    #[actix_web::test]
+    #[tokio::test]
     async fn a_file_that_ends_early_is_an_error_not_a_short_body() {
         let (file, _) = file(10);
         let body: io::Result<Vec<Bytes>> = read(Source::File(file), 0..11).try_collect().await;
         assert_eq!(body.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
-    #[actix_web::test]
+    #[tokio::test]
     async fn a_payload_that_arrives_shorter_than_said_is_an_error_not_an_endless_body() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _writer) = crate::fixture::store(dir.path());

@@ -7,7 +7,8 @@ use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, VersionId, conditional};
 use gossip_cdn_store::Life;
 
-use super::{BlobFault, Blobs};
+use super::Blobs;
+use crate::Error;
 
 /// How often to try to restore a version whose bytes are on their way.
 const RESTORE_TRIES: usize = 5;
@@ -81,30 +82,30 @@ impl Blobs {
     }
 
     /// Waits until a version is durable on a second node, if a live node would keep it.
-    pub async fn replicate(&self, blob: BlobId, version: VersionId) -> Result<(), BlobFault> {
-        if self.driver.replicate(blob, version).await { Ok(()) } else { Err(BlobFault::NoSecondCopy) }
+    pub async fn replicate(&self, blob: BlobId, version: VersionId) -> Result<(), Error> {
+        if self.driver.replicate(blob, version).await { Ok(()) } else { Err(Error::NoSecondCopy) }
     }
 
     /// Writes a tombstone over everything this node has seen of the blob.
-    pub async fn delete(&self, blob: BlobId, condition: &Condition) -> Result<Written, BlobFault> {
+    pub async fn delete(&self, blob: BlobId, condition: &Condition) -> Result<Written, Error> {
         let write = Write { blob: Some(blob), change: Change::Delete, condition: None, copies: 1, timeout: Duration::ZERO };
         Ok(self.write(write, condition, None).await?)
     }
 
     /// Writes the bytes, type and name of a live version again, over all others.
-    pub async fn restore(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
+    pub async fn restore(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, Error> {
         let (blobs, condition) = (self.clone(), condition.clone());
         // The bytes may be cache. The pin keeps them until the new version does, even if the client goes away.
         let restoring = async move {
             let (store, record) = (blobs.store.clone(), blobs.store.blob(blob)?.unwrap_or_default());
             let hash = record.version(version).and_then(|version| version.content.payload()).map(|payload| payload.hash);
-            let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash))).await.map_err(|_| BlobFault::Stopped)?;
+            let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash))).await.map_err(|_| Error::Stopped)?;
             blobs.restore_pinned(blob, version, &condition, copies).await
         };
-        self.tasks.spawn(restoring).await.map_err(|_| BlobFault::Stopped)?
+        self.tasks.spawn(restoring).await.map_err(|_| Error::Stopped)?
     }
 
-    async fn restore_pinned(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, BlobFault> {
+    async fn restore_pinned(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, Error> {
         let change = Change::Restore(version);
         let write = Write { blob: Some(blob), change, condition: None, copies: copies.wanted, timeout: copies.timeout };
         for _ in 0..RESTORE_TRIES {
@@ -117,7 +118,7 @@ impl Blobs {
     }
 
     /// Fetches the bytes of a version to restore, if they are not here.
-    async fn fetch(&self, blob: BlobId, version: VersionId, hash: ContentHash) -> Result<(), BlobFault> {
+    async fn fetch(&self, blob: BlobId, version: VersionId, hash: ContentHash) -> Result<(), Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
         if let Some(payload) = record.version(version).and_then(|version| version.content.payload()) {
             let arrival = self.driver.want(Missing { hash, size: payload.size, key: self.store.key(blob) }).await;

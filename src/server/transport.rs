@@ -1,54 +1,62 @@
-//! The way that a request came: from this machine or from afar, encrypted or not.
+//! How a request reached the node: from this machine or from another, encrypted or not.
 
 use std::net::{IpAddr, SocketAddr};
 
 use actix_web::HttpRequest;
+use actix_web::dev::Extensions;
 use actix_web::http::header::{self, HeaderName};
-use gossip_cdn_server::stream::Stream;
 
-use crate::http::Context;
-use crate::http::links::Encrypted;
+use crate::stream::Stream;
 
-/// The client is on the machine of this node. Both ends of such a connection have the same address.
+/// Marks a connection that uses TLS.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::http) struct FromHere;
+pub struct Encrypted;
 
-impl FromHere {
-    /// Looks at the ends of a connection.
-    pub(in crate::http) fn of(connection: &Stream) -> Option<Self> {
-        let (ours, theirs) = (connection.tcp().local_addr().ok()?, connection.tcp().peer_addr().ok()?);
-        (ours.ip() == theirs.ip()).then_some(Self)
+/// Marks a connection whose ends have the same IP address.
+#[derive(Debug, Clone, Copy)]
+struct FromHere;
+
+/// What the connection and the proxy headers reveal about a client.
+#[derive(Debug, Clone, Copy)]
+pub struct Transport {
+    /// The connection comes from this machine, and no header says that it comes through a proxy. This proves little,
+    /// because many proxies add no such header.
+    pub looks_local: bool,
+    /// The address from which the request crossed a network unencrypted, if it did.
+    pub plain_from: Option<IpAddr>,
+}
+
+impl Transport {
+    /// Examines a request whose connection went through [`on_connect`].
+    pub fn of(request: &HttpRequest) -> Self {
+        let is_from_proxy = |name: &HeaderName| {
+            [header::FORWARDED, header::VIA].contains(name)
+                || ["x-forwarded-", "x-real-ip"].iter().any(|start| name.as_str().starts_with(start))
+        };
+        let looks_local = request.conn_data::<FromHere>().is_some() && !request.headers().keys().any(is_from_proxy);
+        Self { looks_local, plain_from: plain_from(request) }
     }
 }
 
-/// Whether the connection comes from this machine, and no header says that it comes through a proxy. This proves little,
-/// because many proxies add no such header.
-pub(in crate::http) fn looks_local(request: &HttpRequest) -> bool {
-    let of_proxy = |name: &HeaderName| {
-        [header::FORWARDED, header::VIA].contains(name)
-            || ["x-forwarded-", "x-real-ip"].iter().any(|start| name.as_str().starts_with(start))
-    };
-    request.conn_data::<FromHere>().is_some() && !request.headers().keys().any(of_proxy)
-}
-
-/// Whether this node takes a token that came this way. Counts those that others could read, and warns of the first.
-pub(super) fn may_carry_tokens(request: &HttpRequest, context: &Context) -> bool {
-    let Some(from) = plain_from(request) else { return true };
-    if context.plain_tokens.inc() == 0 {
-        tracing::warn!(%from, "a client sent its token by plain HTTP, where others can read it: give the node a certificate, and use https://");
+/// Notes whether a new connection is encrypted, and whether it comes from this machine.
+pub fn on_connect(connection: &Stream, data: &mut Extensions) {
+    if connection.is_encrypted() {
+        data.insert(Encrypted);
     }
-    context.settings.plain_tokens || is_private(from)
+    if matches!((connection.tcp().local_addr(), connection.tcp().peer_addr()), (Ok(ours), Ok(theirs)) if ours.ip() == theirs.ip()) {
+        data.insert(FromHere);
+    }
 }
 
 /// The address from which a request crossed a network unencrypted, as far as this node can tell.
 fn plain_from(request: &HttpRequest) -> Option<IpAddr> {
     let is_safe = request.conn_data::<Encrypted>().is_some() || request.conn_data::<FromHere>().is_some();
     let peer = request.peer_addr().map(|peer| peer.ip()).filter(|_| !is_safe);
-    // A header can make the answer stricter, and never milder, so it does not matter who sent it.
+    // A header can make the answer stricter, and never more lenient, so it does not matter who sent it.
     [peer, plain_to_proxy(request)].into_iter().flatten().filter(|ip| !ip.to_canonical().is_loopback()).min_by_key(|ip| is_private(*ip))
 }
 
-/// The address of the client, if a proxy says that the client spoke plain HTTP to it.
+/// The address of the client, if a proxy says that the client used plain HTTP.
 fn plain_to_proxy(request: &HttpRequest) -> Option<IpAddr> {
     let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     text("x-forwarded-proto").or_else(|| text("forwarded").filter(|text| text.contains("proto=")))?;
@@ -58,7 +66,7 @@ fn plain_to_proxy(request: &HttpRequest) -> Option<IpAddr> {
 }
 
 /// Whether the Internet does not route an address.
-fn is_private(ip: IpAddr) -> bool {
+pub fn is_private(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         // Virtual private networks use 100.64.0.0/10 (RFC 6598).
         IpAddr::V4(ip) => ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..128, ..]),

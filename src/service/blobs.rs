@@ -1,14 +1,13 @@
-//! The blob operations that every API shares: receive and publish payloads, restore, delete and open blobs. They do not
-//! depend on HTTP.
+//! The blob operations that all APIs share: upload, restore, delete and open.
 //!
 //! Payload bytes go directly between the API and the store. The core handles writes and fetches. Records are read and
 //! listed from the store itself.
 //!
 //! | file | contents |
 //! |---|---|
-//! | [`put`] | receiving payloads, and the writes that publish them |
-//! | [`write`] | conditions, deleting, restoring, making a write visible |
-//! | [`open`], [`stream`], [`buffers`] | sending payloads that are here or arriving |
+//! | `put` | receiving payloads, and the writes that publish them |
+//! | `write` | conditions, deleting, restoring, making a write visible |
+//! | `open`, `stream`, `buffers` | sending payloads that are here or arriving |
 
 mod buffers;
 mod open;
@@ -16,11 +15,8 @@ mod put;
 mod stream;
 mod write;
 
-use std::io;
 use std::sync::Arc;
 
-use gossip_cdn_protocol::StoreFault;
-use gossip_cdn_protocol::io::{NoHolder, WriteFault};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
 use prometheus_client::metrics::counter::Counter;
@@ -68,33 +64,6 @@ pub struct Counts {
     pub downloaded_bytes: Counter,
 }
 
-/// Why a payload is not taken, published or opened.
-#[derive(Debug)]
-pub enum BlobFault {
-    /// It has more than this many bytes.
-    TooLarge(u64),
-    /// The disk has no room left except the reserve.
-    DiskFull,
-    /// Too many uploads are running.
-    TooManyUploads,
-    /// The payload is not here, and there is no room to fetch it.
-    NoRoom,
-    /// No holder of the payload could be reached.
-    NoHolder,
-    /// The payload is only in the object store, which fails.
-    VaultAway,
-    /// The write was not done.
-    Write(WriteFault),
-    /// The write is durable here, but no other node has confirmed its copy.
-    NoSecondCopy,
-    /// This node is stopping.
-    Stopped,
-    /// The store fails.
-    Store(StoreFault),
-    /// The disk fails.
-    Disk(io::Error),
-}
-
 impl Blobs {
     /// Makes the blob operations of a store, whose core is behind `driver`.
     pub fn new(store: Store, driver: Handle, tasks: Tasks, limits: Limits) -> Self {
@@ -104,30 +73,5 @@ impl Blobs {
     /// How many payloads are being received.
     pub fn uploads_running(&self) -> usize {
         self.limits.max_uploads.saturating_sub(self.uploads.available_permits())
-    }
-}
-
-impl BlobFault {
-    /// Converts an error of the disk. A full disk has a fault of its own.
-    pub fn of_disk(error: io::Error) -> Self {
-        if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) { Self::DiskFull } else { Self::Disk(error) }
-    }
-}
-
-impl From<WriteFault> for BlobFault {
-    fn from(fault: WriteFault) -> Self {
-        Self::Write(fault)
-    }
-}
-
-impl From<StoreFault> for BlobFault {
-    fn from(fault: StoreFault) -> Self {
-        Self::Store(fault)
-    }
-}
-
-impl From<NoHolder> for BlobFault {
-    fn from(NoHolder: NoHolder) -> Self {
-        Self::NoHolder
     }
 }

@@ -1,4 +1,4 @@
-//! The media type of a payload.
+//! Detects the media type (`Content-Type`, MIME type) of an upload.
 //!
 //! 1. A declared type wins. Otherwise the type follows from the name's extension.
 //! 2. If the extension leaves it open, and all bytes are text, the type is that of plain text. So source code
@@ -7,14 +7,14 @@
 
 use std::borrow::Cow;
 
-use actix_web::mime::Mime;
 use gossip_cdn_protocol::version::MAX_TEXT;
 use gossip_cdn_schema::headers::essence;
+use mime_guess::Mime;
 
-use super::errors::Fault;
+use crate::Error;
 
 /// The type of any bytes.
-pub(super) const BYTES: &str = "application/octet-stream";
+pub const BYTES: &str = "application/octet-stream";
 const CHARSET: &str = "; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -28,14 +28,14 @@ const TYPES: [(&str, &str); 6] = [
     ("zst", "application/zstd"),
 ];
 
-/// Extensions of source code for which `mime_guess` has another type: TypeScript (`.ts`) and `go.mod` are films to it.
+/// Extensions of source code for which `mime_guess` has another type: TypeScript (`.ts`) and `go.mod` count as videos there.
 const SOURCE_CODE: [&str; 24] = [
     "bat", "csh", "dart", "dot", "latex", "man", "mod", "org", "php", "pl", "pm", "pot", "pub", "scm", "sh", "sql", "srt", "t", "tcl",
     "tex", "texi", "tpl", "ts", "vhd",
 ];
 
 /// The declared media type, or the one of the name's extension.
-pub(crate) fn media_type(declared: Option<&str>, file_name: Option<&str>) -> Result<String, Fault> {
+pub fn media_type(declared: Option<&str>, file_name: Option<&str>) -> Result<String, Error> {
     match declared {
         Some(text) if text.len() <= MAX_TEXT && text.parse::<Mime>().is_ok() => Ok(text.to_owned()),
         Some(_) => Err(bad_media_type()),
@@ -53,8 +53,9 @@ fn by_extension(file_name: &str) -> &'static str {
     known.or_else(|| mime_guess::from_ext(&extension).first_raw()).unwrap_or(BYTES)
 }
 
-pub(super) fn bad_media_type() -> Fault {
-    Fault::Bad("bad-media-type", format!("Content-Type must be a media type of at most {MAX_TEXT} bytes, such as image/png."))
+/// The error for a declared type that is not valid.
+pub fn bad_media_type() -> Error {
+    Error::Invalid("bad-media-type", format!("Content-Type must be a media type of at most {MAX_TEXT} bytes, such as image/png."))
 }
 
 /// Whether the name leaves open if the file is a text.
@@ -64,7 +65,7 @@ fn is_vague(file_name: Option<&str>) -> bool {
 
 /// Finds out the media type of a payload while it arrives.
 #[derive(Debug)]
-pub(super) struct TypeDetector {
+pub struct TypeDetector {
     /// The type if all bytes are text: UTF-8 without a zero byte.
     of_text: String,
     /// The type otherwise.
@@ -74,14 +75,15 @@ pub(super) struct TypeDetector {
 }
 
 impl TypeDetector {
-    pub(super) fn new(declared: Option<&str>, file_name: Option<&str>) -> Result<Self, Fault> {
+    /// For a new payload. Fails if the declared type is not valid.
+    pub fn new(declared: Option<&str>, file_name: Option<&str>) -> Result<Self, Error> {
         let other = media_type(declared, file_name)?;
         let of_text = if declared.is_none() && is_vague(file_name) { TEXT.to_owned() } else { with_charset(&other) };
         Ok(Self { of_text, other, cut: Vec::new() })
     }
 
     /// For a payload that keeps the name and type of the one that it replaces.
-    pub(super) fn kept(media_type: &str, file_name: Option<&str>) -> Self {
+    pub fn kept(media_type: &str, file_name: Option<&str>) -> Self {
         let by_name = file_name.map_or(BYTES, by_extension);
         let text = media_type.strip_suffix(CHARSET);
         if is_vague(file_name) && (media_type == by_name || text == Some("text/plain")) {
@@ -91,7 +93,7 @@ impl TypeDetector {
     }
 
     /// Checks the next bytes.
-    pub(super) fn read(&mut self, bytes: &[u8]) {
+    pub fn read(&mut self, bytes: &[u8]) {
         if self.of_text == self.other {
             return;
         }
@@ -105,7 +107,7 @@ impl TypeDetector {
     }
 
     /// The media type of everything that was read.
-    pub(super) fn media_type(self) -> String {
+    pub fn media_type(self) -> String {
         if self.cut.is_empty() { self.of_text } else { self.other }
     }
 }

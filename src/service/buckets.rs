@@ -1,20 +1,23 @@
-//! The bucket operations that every API shares. An object is a blob, so its bytes go through [`crate::blobs`].
+//! The bucket operations that all APIs share. An object is a blob, so its bytes go through [`crate::blobs`].
 //!
-//! 1. A bucket is there while it has settings or an object. So if one node removes a bucket while another takes an
-//!    upload into it, the bucket stays, and is private.
-//! 2. A bucket that two nodes make at once is one bucket, because its settings have the same GUID at both.
-//! 3. A new node may make a bucket before it has heard of it. That does not undo what an operator has set.
+//! 1. A bucket exists while it has settings or an object. So if one node removes a bucket while another accepts an
+//!    upload into it, the bucket remains, and is private.
+//! 2. If two nodes create the same bucket concurrently, the result is one bucket: its settings have one GUID.
+//! 3. A new node may create a bucket before it learns that the bucket exists. That does not reset the settings.
 //! 4. The write of an object succeeds only when it is durable on a second node, if a live node would keep it.
+
+use std::collections::BTreeMap;
 
 use futures_util::future::join;
 use futures_util::stream;
-use gossip_cdn_protocol::io::{WriteFault, Written};
+use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreFault, Version, VersionId, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, Store};
 
-use crate::blobs::{Arrived, BlobFault, Blobs, Condition, Copies};
+use crate::Error;
+use crate::blobs::{Arrived, Blobs, Condition, Copies};
 
 /// In the settings of a bucket: everybody may read it.
 const PUBLIC: &str = "public";
@@ -37,24 +40,30 @@ pub struct Bucket {
     pub name: String,
     /// When it was made.
     pub created: WallTime,
-    /// Whether clients without a token may read and list it.
+    /// Its settings.
+    pub config: BucketConfig,
+}
+
+/// The settings of a bucket. They are stored as the system metadata of its object with the empty key.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BucketConfig {
+    /// Whether clients without a credential may read and list it.
     pub is_public: bool,
+    /// Entries that this release does not know. They are written back unchanged, so that a change at an older node
+    /// does not erase the settings of a newer one.
+    unknown: BTreeMap<String, String>,
 }
 
-/// Why a bucket is not changed.
-#[derive(Debug)]
-pub enum BucketFault {
-    /// There is no bucket of that name.
-    Unknown,
-    /// It has objects.
-    NotEmpty,
-    /// Its settings were not written.
-    Blob(BlobFault),
-}
+impl BucketConfig {
+    fn decode(entries: &BTreeMap<String, String>) -> Self {
+        let mut unknown = entries.clone();
+        unknown.remove(CREATED);
+        Self { is_public: unknown.remove(PUBLIC).is_some(), unknown }
+    }
 
-impl<F: Into<BlobFault>> From<F> for BucketFault {
-    fn from(fault: F) -> Self {
-        Self::Blob(fault.into())
+    fn encode(self, created: WallTime) -> BTreeMap<String, String> {
+        let known = [(CREATED, created.0.to_string())].into_iter().chain(self.is_public.then(|| (PUBLIC, String::new())));
+        known.map(|(name, value)| (name.to_owned(), value)).chain(self.unknown).collect()
     }
 }
 
@@ -91,10 +100,14 @@ impl Buckets {
         let record = self.store.blob(self.id(name, ""))?.unwrap_or_default();
         let live = record.versions().iter().map_while(|version| Some((version.stamp, &version.content.payload()?.object.as_ref()?.facts)));
         let Some((stamp, facts)) = live.min_by_key(|(_, facts)| facts.is_empty()) else {
-            return Ok(self.first_stamp(name)?.map(|stamp| Bucket { name: name.to_owned(), created: stamp.wall(), is_public: false }));
+            return Ok(self.first_stamp(name)?.map(|stamp| Bucket {
+                name: name.to_owned(),
+                created: stamp.wall(),
+                config: BucketConfig::default(),
+            }));
         };
         let created = facts.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(stamp.wall(), WallTime).min(stamp.wall());
-        Ok(Some(Bucket { name: name.to_owned(), created, is_public: facts.contains_key(PUBLIC) }))
+        Ok(Some(Bucket { name: name.to_owned(), created, config: BucketConfig::decode(facts) }))
     }
 
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
@@ -103,7 +116,7 @@ impl Buckets {
     }
 
     /// Makes a private bucket, unless it is there. Returns whether it is new.
-    pub async fn make(&self, name: &str) -> Result<bool, BlobFault> {
+    pub async fn make(&self, name: &str) -> Result<bool, Error> {
         if self.bucket(name)?.is_some() {
             return Ok(false);
         }
@@ -111,24 +124,21 @@ impl Buckets {
     }
 
     /// Opens a bucket to clients without a token, or closes it.
-    pub async fn set_public(&self, name: &str, is_public: bool) -> Result<(), BucketFault> {
-        let created = self.bucket(name)?.ok_or(BucketFault::Unknown)?.created;
-        let mut settings = Object::new(name, "");
-        settings.facts.insert(CREATED.to_owned(), created.0.to_string());
-        settings.facts.extend(is_public.then(|| (PUBLIC.to_owned(), String::new())));
-        Ok(self.write_settings(settings).await?)
+    pub async fn set_public(&self, name: &str, is_public: bool) -> Result<(), Error> {
+        let Bucket { created, config, .. } = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        self.write_settings(Object { facts: BucketConfig { is_public, ..config }.encode(created), ..Object::new(name, "") }).await
     }
 
     /// Removes an empty bucket.
-    pub async fn remove(&self, name: &str) -> Result<(), BucketFault> {
+    pub async fn remove(&self, name: &str) -> Result<(), Error> {
         if self.first_stamp(name)?.is_some() {
-            return Err(BucketFault::NotEmpty);
+            return Err(Error::BucketNotEmpty);
         }
-        if self.delete(name, "", &Condition::default()).await? { Ok(()) } else { Err(BucketFault::Unknown) }
+        if self.delete(name, "", &Condition::default()).await? { Ok(()) } else { Err(Error::UnknownBucket) }
     }
 
     /// Publishes a payload under the key that it names, and waits until it is visible and has its second copy.
-    pub async fn put(&self, arrived: Arrived, condition: Condition) -> Result<(), BlobFault> {
+    pub async fn put(&self, arrived: Arrived, condition: Condition) -> Result<(), Error> {
         for written in self.publish(arrived, condition).await? {
             self.acknowledge(written.blob, written.version).await?;
         }
@@ -136,20 +146,20 @@ impl Buckets {
     }
 
     /// Waits for the winner of a key as [`Self::put`] does, for a repeated request whose earlier attempt wrote it.
-    pub async fn confirm(&self, bucket: &str, key: &str) -> Result<(), BlobFault> {
+    pub async fn confirm(&self, bucket: &str, key: &str) -> Result<(), Error> {
         let blob = self.id(bucket, key);
         let winner = self.store.blob(blob)?.and_then(|record| record.winner().map(Version::id));
-        self.acknowledge(blob, winner.ok_or(WriteFault::Unknown)?).await
+        self.acknowledge(blob, winner.ok_or(Error::UnknownBlob)?).await
     }
 
     /// Deletes a key, and waits until the live members know that. Returns whether it was there.
-    pub async fn delete(&self, bucket: &str, key: &str, condition: &Condition) -> Result<bool, BlobFault> {
+    pub async fn delete(&self, bucket: &str, key: &str, condition: &Condition) -> Result<bool, Error> {
         let blob = self.id(bucket, key);
         let was_there = match self.blobs.delete(blob, condition).await {
             Ok(_) => true,
-            Err(BlobFault::Write(WriteFault::Deleted(_) | WriteFault::Unexpected(None))) => false,
-            Err(BlobFault::Write(WriteFault::Unknown)) => return Ok(false),
-            Err(fault) => return Err(fault),
+            Err(Error::Deleted(_) | Error::Precondition(None)) => false,
+            Err(Error::UnknownBlob) => return Ok(false),
+            Err(error) => return Err(error),
         };
         self.blobs.make_visible(blob).await;
         Ok(was_there)
@@ -160,23 +170,36 @@ impl Buckets {
         Ok(self.keys(bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.first().map(|object| object.stamp))
     }
 
-    async fn publish(&self, arrived: Arrived, condition: Condition) -> Result<Vec<Written>, BlobFault> {
+    async fn publish(&self, arrived: Arrived, condition: Condition) -> Result<Vec<Written>, Error> {
         let blob = arrived.object.as_ref().map(|object| self.id(&object.bucket, &object.key));
         self.blobs.publish(blob, vec![arrived], condition, Copies::HERE).await
     }
 
     /// Waits until the live members serve a version, and until it has its second copy.
-    async fn acknowledge(&self, blob: BlobId, version: VersionId) -> Result<(), BlobFault> {
+    async fn acknowledge(&self, blob: BlobId, version: VersionId) -> Result<(), Error> {
         join(self.blobs.make_visible(blob), self.blobs.replicate(blob, version)).await.1
     }
 
     /// Settings have no bytes, so every member that serves them has a full copy.
-    async fn write_settings(&self, settings: Object) -> Result<(), BlobFault> {
-        let stored = self.blobs.receive::<BlobFault>(stream::empty()).await?;
+    async fn write_settings(&self, settings: Object) -> Result<(), Error> {
+        let stored = self.blobs.receive::<Error>(stream::empty()).await?;
         let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings);
         for written in self.publish(arrived, Condition::default()).await? {
             self.blobs.make_visible(written.blob).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_the_settings_keeps_the_entries_that_this_release_does_not_know() {
+        let entries = |pairs: &[(&str, &str)]| pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let config = BucketConfig::decode(&entries(&[("created", "7"), ("public", ""), ("versioning", "on")]));
+        assert!(config.is_public);
+        assert_eq!(BucketConfig { is_public: false, ..config }.encode(WallTime(7)), entries(&[("created", "7"), ("versioning", "on")]));
     }
 }

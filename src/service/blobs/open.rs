@@ -18,8 +18,9 @@ use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadFault};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use super::Blobs;
 use super::stream::{self, Source};
-use super::{BlobFault, Blobs};
+use crate::Error;
 use gossip_cdn_runtime::peers::Relay;
 
 /// How long a reader waits for the first byte of a payload that is not here. A guess: longer than people wait, shorter
@@ -60,7 +61,7 @@ impl Blobs {
     }
 
     /// Opens the payload of one version of a blob, to be read from `from` on. `here` is what the store has of it.
-    pub async fn open(&self, blob: BlobId, payload: &Payload, here: Option<PayloadReader>, from: u64) -> Result<Opened, BlobFault> {
+    pub async fn open(&self, blob: BlobId, payload: &Payload, here: Option<PayloadReader>, from: u64) -> Result<Opened, Error> {
         // A complete payload in memory needs no check.
         if let Some(PayloadReader::Inline(bytes)) = &here
             && bytes.len() as u64 == payload.size
@@ -82,9 +83,9 @@ impl Blobs {
     }
 
     /// Opens a payload that there is no room for. It is read from `from` on, from other nodes.
-    pub async fn pass_on(&self, relay: Relay, from: u64) -> Result<Opened, BlobFault> {
+    pub async fn pass_on(&self, relay: Relay, from: u64) -> Result<Opened, Error> {
         // Read one byte first: errors cannot be reported after the answer has begun.
-        relay.read(from..relay.size.min(from + 1)).await.map_err(|_| BlobFault::NoHolder)?;
+        relay.read(from..relay.size.min(from + 1)).await.map_err(|_| Error::NoHolder)?;
         self.counts.downloads.inc();
         self.counts.downloads_missed.inc();
         Ok(Opened { source: Source::Elsewhere(relay), is_hit: false })
@@ -117,7 +118,7 @@ impl Opened {
 
 impl Wanted {
     /// Whether the copy here can be read. Reads one byte, because errors cannot be reported after the answer has begun.
-    async fn is_right(&self, reader: &PayloadReader, from: u64) -> Result<bool, BlobFault> {
+    async fn is_right(&self, reader: &PayloadReader, from: u64) -> Result<bool, Error> {
         let PayloadReader::Unread(reading) = reader else { return Ok(true) };
         if reading.size() != self.missing.size || from >= reading.size() {
             return Ok(true);
@@ -128,21 +129,21 @@ impl Wanted {
             Err(ReadFault::Damaged) => Ok(false),
             Err(ReadFault::Local(error)) if is_from_vault => {
                 tracing::debug!(%error, "the object store did not send a payload");
-                Err(BlobFault::VaultAway)
+                Err(Error::VaultAway)
             }
             Err(ReadFault::Local(error)) => Err(StoreFault(error.to_string()).into()),
         }
     }
 
     /// Fetches the payload. Returns when it is here, or when bytes beyond `from` are arriving.
-    pub(super) async fn fetch(&self, from: u64) -> Result<Source, BlobFault> {
+    pub(super) async fn fetch(&self, from: u64) -> Result<Source, Error> {
         if matches!(self.blobs.store.room_to_fetch(std::slice::from_ref(&self.missing)), Ok(false)) {
-            return Err(BlobFault::NoRoom);
+            return Err(Error::NoRoom);
         }
-        tokio::time::timeout(FIRST_BYTE, self.search(from)).await.unwrap_or(Err(BlobFault::NoHolder))
+        tokio::time::timeout(FIRST_BYTE, self.search(from)).await.unwrap_or(Err(Error::NoHolder))
     }
 
-    async fn search(&self, from: u64) -> Result<Source, BlobFault> {
+    async fn search(&self, from: u64) -> Result<Source, Error> {
         let Missing { hash, size, .. } = self.missing;
         // The core must hear of this reader even if bytes are arriving already: their transfer may be throttled.
         let want = self.blobs.driver.want(self.missing.clone()).await;
@@ -167,21 +168,21 @@ impl Wanted {
                 wanted?;
                 self.here_now()
             }
-            arriving = begun => if arriving.size == size { Ok(Source::Arriving(arriving)) } else { Err(BlobFault::NoHolder) },
+            arriving = begun => if arriving.size == size { Ok(Source::Arriving(arriving)) } else { Err(Error::NoHolder) },
         }
     }
 
     /// Opens the payload that was just fetched. It can only be missing if a newer version has replaced its version.
-    fn here_now(&self) -> Result<Source, BlobFault> {
-        self.source(self.blobs.store.payload(self.missing.hash)?.ok_or(BlobFault::NoHolder)?)
+    fn here_now(&self) -> Result<Source, Error> {
+        self.source(self.blobs.store.payload(self.missing.hash)?.ok_or(Error::NoHolder)?)
     }
 
     /// Checks the size and makes a source. A payload of another size cannot belong to an honest record, so the record
     /// lies.
-    fn source(&self, reader: PayloadReader) -> Result<Source, BlobFault> {
+    fn source(&self, reader: PayloadReader) -> Result<Source, Error> {
         if reader.size() != self.missing.size {
             tracing::warn!(blob = %self.missing.key.blob, "a record has a wrong size for its payload; the payload is not served");
-            return Err(BlobFault::NoHolder);
+            return Err(Error::NoHolder);
         }
         Ok(match reader {
             PayloadReader::Inline(bytes) => Source::Memory(bytes),
@@ -238,7 +239,7 @@ mod tests {
     }
 
     /// Opens a payload for a record that says it has `size` bytes.
-    async fn opened(blobs: &Blobs, hash: ContentHash, size: u64) -> Result<Opened, BlobFault> {
+    async fn opened(blobs: &Blobs, hash: ContentHash, size: u64) -> Result<Opened, Error> {
         blobs.open(BlobId(Uuid::nil()), &payload(hash, size), blobs.store.payload(hash)?, 0).await
     }
 
@@ -251,7 +252,7 @@ mod tests {
             let (hash, size) = (ContentHash::of(&bytes), bytes.len() as u64);
             assert!(opened(&blobs, hash, size).await.is_ok_and(|opened| opened.is_hit));
             for lie in [0, 1, size - 1, size + 1, u64::MAX] {
-                assert!(matches!(opened(&blobs, hash, lie).await, Err(BlobFault::NoHolder)), "{lie}");
+                assert!(matches!(opened(&blobs, hash, lie).await, Err(Error::NoHolder)), "{lie}");
             }
         }
     }
@@ -262,7 +263,7 @@ mod tests {
         let (blobs, _writer, _inbox) = blobs(dir.path());
         let hash = ContentHash::of(b"");
         let _incoming = blobs.store.incoming(hash, 0).unwrap();
-        assert!(matches!(opened(&blobs, hash, INLINE_MAX as u64 + 1).await, Err(BlobFault::NoHolder)));
+        assert!(matches!(opened(&blobs, hash, INLINE_MAX as u64 + 1).await, Err(Error::NoHolder)));
     }
 
     #[tokio::test(start_paused = true)]
@@ -273,7 +274,7 @@ mod tests {
             let started = Instant::now();
             // The payload seems to be arriving, but no byte comes, and the core does not answer.
             let _incoming = blobs.store.incoming(ContentHash([1; 32]), size).unwrap();
-            assert!(matches!(opened(&blobs, ContentHash([1; 32]), size).await, Err(BlobFault::NoHolder)));
+            assert!(matches!(opened(&blobs, ContentHash([1; 32]), size).await, Err(Error::NoHolder)));
             assert_eq!(started.elapsed().as_secs(), FIRST_BYTE.as_secs());
         }
     }

@@ -1,0 +1,349 @@
+//! The one error type of all APIs.
+//!
+//! An error has a kind, a code and a sentence. Each API maps the [`ErrorKind`] to its own status in one exhaustive
+//! match. The code is a stable name for programs. The sentence tells a person what happened and what to do.
+
+use std::{fmt, io};
+
+use gossip_cdn_protocol::grant::ledger::{LedgerFault, MAX_COUNTING, MAX_CURRENT};
+use gossip_cdn_protocol::history::message::MAX_BODY;
+use gossip_cdn_protocol::ids::BadName;
+use gossip_cdn_protocol::io::{NoHolder, WriteFault};
+use gossip_cdn_protocol::object::BadObject;
+use gossip_cdn_protocol::placement::NoPlace;
+use gossip_cdn_protocol::placement::layout::LayoutFault;
+use gossip_cdn_protocol::{ContentHash, StoreFault, VersionId};
+use gossip_cdn_runtime::driver::Stopped;
+use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_store::ListFault;
+use rustix::io::Errno;
+
+use crate::auth::Denial;
+
+/// Why a request failed.
+#[derive(Debug)]
+pub enum Error {
+    /// The request breaks a rule. Has the code of the error, and a sentence that names the rule.
+    Invalid(&'static str, String),
+    /// The object's bucket name, key or headers are not valid.
+    Object(BadObject),
+    /// The blob was never written, as far as this node knows.
+    UnknownBlob,
+    /// The path leads to nothing that this node shows.
+    UnknownPath,
+    /// This node's owner has no bucket of that name.
+    UnknownBucket,
+    /// The bucket has no such key or folder.
+    UnknownKey,
+    /// That version was overwritten or never existed.
+    UnknownVersion,
+    /// The key has no multipart upload with that id.
+    UnknownUpload,
+    /// Something else does not exist. Has the code of the error, and a sentence.
+    NotFound(&'static str, String),
+    /// The blob was deleted by that version.
+    Deleted(VersionId),
+    /// The bucket still has objects.
+    BucketNotEmpty,
+    /// The state of the node does not allow the request. Has the code of the error, and a sentence.
+    Conflict(&'static str, String),
+    /// A precondition failed. Has the hash of the current payload, if there is one.
+    Precondition(Option<ContentHash>),
+    /// The body does not match the checksum of that name.
+    Digest(String),
+    /// A part of a multipart upload cannot be used, for the reason in the sentence.
+    Part(String),
+    /// The range is outside a payload of that size.
+    Range(u64),
+    /// The payload has more than that many bytes.
+    TooLarge(u64),
+    /// The message is too large.
+    MessageTooLarge,
+    /// The body has a content coding, which only an object in a bucket can keep.
+    ContentCoding,
+    /// The body arrived below the minimum rate.
+    BodyStalled(Patience),
+    /// The body ended early, for a reason that only the log gets.
+    BodyCut(String),
+    /// The disk has no space left except the reserve.
+    DiskFull,
+    /// The network has no capacity for the upload.
+    NoPlace(NoPlace),
+    /// Too many uploads are running.
+    TooManyUploads,
+    /// Another limit is reached. Has the seconds after which to retry, and a sentence.
+    Busy(u32, String),
+    /// No quorum could be asked to decide a conditional write.
+    NoMajority,
+    /// A conditional write may still succeed.
+    Undecided,
+    /// The write is durable on this node only, although another node would keep it.
+    NoSecondCopy,
+    /// The payload is not here, and there is no space to fetch it.
+    NoRoom,
+    /// No holder of the payload could be reached.
+    NoHolder,
+    /// The payload is only in the object store, which is failing.
+    VaultAway,
+    /// Only another owner can do that, as the sentence explains.
+    OtherOwner(&'static str),
+    /// This node is replacing its key.
+    KeyTaken,
+    /// This node is stopping.
+    Stopped,
+    /// The store has failed.
+    Store(StoreFault),
+    /// A bug or a failure of the operating system, with a reason that only the log gets.
+    Internal(String),
+    /// The client may not do that.
+    Denied(Denial),
+    /// The client's upload quota does not allow the request. Has the code of the error, and a sentence.
+    Quota(&'static str, String),
+    /// The disk has failed.
+    Disk(io::Error),
+}
+
+/// The class of an [`Error`]: as much as an API needs in order to choose its status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The request is malformed.
+    Invalid,
+    /// The object's name or headers break that rule.
+    InvalidObject(BadObject),
+    /// A part of a multipart upload cannot be used.
+    InvalidPart,
+    /// The body does not match its checksum.
+    Digest,
+    /// The body ended early.
+    IncompleteBody,
+    /// The body has a content coding that cannot be stored.
+    UnsupportedCoding,
+    /// The body arrived too slowly.
+    Timeout,
+    /// The body is too large.
+    TooLarge,
+    /// The request needs a valid credential.
+    Unauthenticated,
+    /// The client may not do this.
+    Forbidden,
+    /// The resource does not exist.
+    NotFound,
+    /// The bucket does not exist.
+    UnknownBucket,
+    /// The multipart upload does not exist.
+    UnknownUpload,
+    /// The blob was deleted by that version.
+    Deleted(VersionId),
+    /// The state of the node does not allow the request.
+    Conflict,
+    /// The bucket still has objects.
+    BucketNotEmpty,
+    /// A precondition failed. Has the hash of the current payload, if there is one.
+    Precondition(Option<ContentHash>),
+    /// The range is outside a payload of that size.
+    Range(u64),
+    /// There is no space for the upload.
+    Full,
+    /// A limit is reached: slow down, and retry after that many seconds.
+    Busy(u32),
+    /// The node cannot do it now: retry after that many seconds.
+    Unavailable(u32),
+    /// The write may or may not take effect.
+    Undecided,
+    /// The node has failed.
+    Internal,
+}
+
+impl Error {
+    /// Converts an I/O error of a write. A full disk has an error of its own.
+    pub fn of_disk(error: io::Error) -> Self {
+        if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) { Self::DiskFull } else { Self::Disk(error) }
+    }
+
+    /// An internal error, whose reason the client does not get.
+    pub fn internal(reason: impl fmt::Display) -> Self {
+        Self::Internal(reason.to_string())
+    }
+
+    /// The kind, the code, and the sentence for the client.
+    pub fn describe(&self) -> (ErrorKind, &'static str, String) {
+        use ErrorKind as K;
+        match self {
+            Self::Invalid(code, why) => (K::Invalid, *code, why.clone()),
+            Self::Object(why) => (K::InvalidObject(*why), "bad-object", format!("Nothing was written: {why}.")),
+            Self::UnknownBlob => (K::NotFound, "unknown-blob", "This node knows no blob with that id.".into()),
+            Self::UnknownPath => (K::NotFound, "not-found", "There is nothing at this path.".into()),
+            Self::UnknownBucket => (K::UnknownBucket, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into()),
+            Self::UnknownKey => (K::NotFound, "unknown-key", "This bucket has no file or folder of that name.".into()),
+            Self::UnknownVersion => (K::NotFound, "unknown-version", "That version is not live or has no payload; /blobs/{id}/versions lists the live versions.".into()),
+            Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "This key has no upload with that id. It was completed or aborted, or received no part for a week.".into()),
+            Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),
+            Self::Deleted(version) => (K::Deleted(*version), "deleted", format!("The blob was deleted by version {version}.")),
+            Self::BucketNotEmpty => (K::BucketNotEmpty, "bucket-not-empty", "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`.".into()),
+            Self::Conflict(code, why) => (K::Conflict, *code, why.clone()),
+            Self::Precondition(current) => (K::Precondition(*current), "precondition", "The precondition failed. The ETag header, if there is one, identifies the current content.".into()),
+            Self::Digest(name) => (K::Digest, "digest-mismatch", format!("The body does not match the {name} of the request; nothing was published.")),
+            Self::Part(why) => (K::InvalidPart, "bad-part", why.clone()),
+            Self::Range(size) => (K::Range(*size), "range", format!("The range is outside the payload of {size} bytes.")),
+            Self::TooLarge(most) => (K::TooLarge, "too-large", format!("The upload is larger than {most} bytes, the limit of this node (--max-blob).")),
+            Self::MessageTooLarge => (K::TooLarge, "too-large", format!("A message may have at most {MAX_BODY} bytes; upload larger content as a blob.")),
+            Self::ContentCoding => (K::UnsupportedCoding, "content-coding", "Only objects in buckets keep a Content-Encoding; send the bytes decoded.".into()),
+            Self::BodyStalled(limits) => (K::Timeout, "body-stalled", format!("The body arrived too slowly: {limits}; nothing was published.")),
+            Self::BodyCut(_) => (K::IncompleteBody, "body-cut", "The body ended early; nothing was published.".into()),
+            Self::DiskFull => (K::Full, "disk-full", "The disk of this node is full except for its reserve, or its --space is used up; downloads and deletes still work.".into()),
+            Self::NoPlace(why) => (K::Full, "no-place", why.to_string()),
+            Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This node is receiving as many uploads as it accepts at once (--max-uploads); try again later.".into()),
+            Self::Busy(seconds, why) => (K::Busy(*seconds), "busy", why.clone()),
+            Self::NoMajority => (K::Unavailable(1), "no-majority", "A conditional write needs a majority of the voters, and this node cannot reach one; nothing was written. Try \
+                 again, or at another node; `gossip-cdn doctor` says what is missing.".into()),
+            Self::Undecided => (K::Undecided, "undecided", "The voters have not decided this write yet, and it may still succeed. Repeat it with the same Idempotency-Key to \
+                 learn the result.".into()),
+            Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
+            Self::NoRoom => (K::Unavailable(60), "no-room", "This node does not have the payload and has no disk space to fetch it; open the link at another node.".into()),
+            Self::NoHolder => (K::Unavailable(2), "no-holder", "This node does not have the payload yet and cannot reach a node that has it.".into()),
+            Self::VaultAway => (K::Unavailable(5), "object-store", "The payload is in this node's object store, which is failing; try again later.".into()),
+            Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
+            Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is switching to a new key, because another node has the same one or its folder is an old copy. Nothing \
+                 was written; try again.".into()),
+            Self::Stopped => (K::Unavailable(5), "stopping", "This node is stopping.".into()),
+            Self::Store(_) => (K::Unavailable(5), "storage", "The store of this node failed and is being reopened. /healthz gives the reason, and the log has details under the request id.".into()),
+            Self::Internal(_) => (K::Internal, "internal", "An internal error occurred. The log of this node has details under the request id.".into()),
+            Self::Denied(denial) => denial.describe(),
+            Self::Quota(code, why) => (K::Forbidden, *code, why.clone()),
+            Self::Disk(error) if matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)) => {
+                (K::Unavailable(5), "too-many-open-files", "This node has reached the system's limit of open files; try again later.".into())
+            }
+            Self::Disk(_) => (K::Internal, "storage", "The storage of this node failed; its log has details under the request id.".into()),
+        }
+    }
+
+    /// The details that only the log gets.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a new error has no private details unless it is listed here")]
+    pub fn cause(&self) -> Option<&dyn fmt::Display> {
+        match self {
+            Self::BodyCut(cause) | Self::Internal(cause) => Some(cause),
+            Self::Store(cause) => Some(cause),
+            Self::Disk(cause) => Some(cause),
+            _ => None,
+        }
+    }
+}
+
+impl From<Denial> for Error {
+    fn from(denial: Denial) -> Self {
+        Self::Denied(denial)
+    }
+}
+
+impl From<StoreFault> for Error {
+    fn from(error: StoreFault) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<NoHolder> for Error {
+    fn from(NoHolder: NoHolder) -> Self {
+        Self::NoHolder
+    }
+}
+
+impl From<LedgerFault> for Error {
+    fn from(error: LedgerFault) -> Self {
+        match error {
+            LedgerFault::Full => Self::Conflict(
+                "too-many-tokens",
+                format!(
+                    "{MAX_CURRENT} tokens have not expired yet, revoked ones included. Use one that is valid, or wait until one expires."
+                ),
+            ),
+            LedgerFault::Unknown => Self::NotFound(
+                "unknown-token",
+                "This node knows no token with that id. Check `gossip-cdn tokens`, or ask the node that issued it.".to_owned(),
+            ),
+            LedgerFault::Spent(left) => Self::Quota(
+                "token-spent",
+                format!("This token may upload only {left} more bytes; nothing was published. Ask for a new one."),
+            ),
+            LedgerFault::TooManyNodes => Self::Quota(
+                "token-spread",
+                format!("A token with an upload quota works at up to {MAX_COUNTING} nodes. Use one of the nodes that it has used before."),
+            ),
+            LedgerFault::Store(error) => Self::Store(error),
+        }
+    }
+}
+
+impl From<LayoutFault> for Error {
+    fn from(error: LayoutFault) -> Self {
+        match error {
+            LayoutFault::Guest => Self::OtherOwner("Only the founder's nodes can change the settings of a network: ask the founder."),
+            LayoutFault::AllCopies => Self::Invalid(
+                "all-copies",
+                "With copies=all no node can hand off a copy. Set a number first: `gossip-cdn settings copies=3`.".to_owned(),
+            ),
+            LayoutFault::Stopped => Self::Stopped,
+        }
+    }
+}
+
+impl From<BadName> for Error {
+    fn from(name: BadName) -> Self {
+        Self::Invalid("bad-name", format!("{name}."))
+    }
+}
+
+impl From<ListFault> for Error {
+    fn from(error: ListFault) -> Self {
+        match error {
+            ListFault::BadCursor => Self::Invalid("bad-cursor", "This cursor does not belong to this list.".to_owned()),
+            ListFault::NoIndex => Self::Invalid("bad-query", format!("{error}.")),
+            ListFault::Store(error) => Self::Store(error),
+        }
+    }
+}
+
+impl From<Stopped> for Error {
+    fn from(Stopped: Stopped) -> Self {
+        Self::Stopped
+    }
+}
+
+impl From<WriteFault> for Error {
+    fn from(error: WriteFault) -> Self {
+        let bad = |kind, detail: &str| Self::Invalid(kind, detail.to_owned());
+        match error {
+            WriteFault::Unexpected(winner) => Self::Precondition(winner),
+            WriteFault::Unknown => Self::UnknownBlob,
+            WriteFault::Deleted(version) => Self::Deleted(version),
+            WriteFault::NoSuchVersion => Self::UnknownVersion,
+            WriteFault::NoPlace(why) => Self::NoPlace(why),
+            WriteFault::NotHere(_) => Self::NoHolder,
+            WriteFault::Object(error) => Self::Object(error),
+            WriteFault::NoMajority => Self::NoMajority,
+            WriteFault::Undecided => Self::Undecided,
+            WriteFault::Busy => Self::Busy(1, "Too many writes are waiting for the disk.".to_owned()),
+            WriteFault::StampsExhausted => {
+                bad("stamps-exhausted", "A version of this blob has the highest possible stamp; write under another id.")
+            }
+            WriteFault::HistoryTooLong => {
+                bad("history-too-long", "Too many nodes have written this blob for one vector clock; write under another id.")
+            }
+            WriteFault::OtherOwner => {
+                Self::OtherOwner("This GUID names another owner, and only that owner's nodes can replace or delete it.")
+            }
+            WriteFault::KeyTaken => Self::KeyTaken,
+            WriteFault::Store(error) => Self::Store(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn running_out_of_open_files_is_temporary_and_a_broken_disk_is_not() {
+        let kind = |errno: Errno| Error::Disk(errno.into()).describe().0;
+        assert_eq!([Errno::MFILE, Errno::IO].map(kind), [ErrorKind::Unavailable(5), ErrorKind::Internal]);
+    }
+}

@@ -1,0 +1,93 @@
+//! The rules that all APIs share, independent of any HTTP framework.
+//!
+//! An API parses a request, calls [`Service`], and formats the result or the [`Error`]. A rule that two APIs need is
+//! written here, once.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`auth`] | authentication, authorization and upload quotas |
+//! | [`read`], [`preconditions`] | finding a version and its bytes; conditional reads |
+//! | [`blobs`] | uploading, deleting and streaming blobs |
+//! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
+//! | [`multipart`], [`jobs`] | multipart uploads; background jobs |
+//! | [`network`] | what the APIs ask about other nodes |
+
+pub mod auth;
+pub mod blobs;
+pub mod buckets;
+mod error;
+#[cfg(test)]
+mod fixture;
+pub mod jobs;
+pub mod media;
+pub mod multipart;
+pub mod network;
+pub mod objects;
+pub mod preconditions;
+pub mod read;
+mod settings;
+
+use std::sync::Arc;
+
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_runtime::peers::{Peers, own_key};
+use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_store::Store;
+
+use self::auth::AuthState;
+use self::blobs::Blobs;
+use self::buckets::Buckets;
+pub use self::error::{Error, ErrorKind};
+use self::multipart::MultipartUploads;
+pub use self::settings::{Audience, Settings};
+
+/// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`.
+pub struct Service {
+    /// The records and payloads of this node.
+    pub store: Store,
+    /// The protocol core.
+    pub driver: Handle,
+    /// This worker's connections to other nodes.
+    pub peers: Peers,
+    /// The operator's settings.
+    pub settings: Arc<Settings>,
+    /// The blob operations.
+    pub blobs: Blobs,
+    /// The buckets of this node's owner.
+    pub buckets: Buckets,
+    /// The multipart uploads that began at this node.
+    pub multipart: MultipartUploads,
+    /// The caches and counters of authentication.
+    pub auth: Arc<AuthState>,
+    /// Reads the wall clock.
+    pub wall: fn() -> WallTime,
+}
+
+impl Service {
+    /// Returns a function that each worker calls on its own thread to get its instance. `tasks` finishes the writes of
+    /// clients that have disconnected.
+    pub fn factory(
+        store: Store,
+        driver: Handle,
+        settings: Settings,
+        tasks: Tasks,
+        wall: fn() -> WallTime,
+    ) -> impl Fn() -> Self + Clone + Send {
+        let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
+        let buckets = Buckets::new(store.clone(), blobs.clone());
+        let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
+        let (settings, auth) = (Arc::new(settings), Arc::default());
+        move || Self {
+            peers: Peers::new(&own_key(&store)),
+            store: store.clone(),
+            driver: driver.clone(),
+            settings: Arc::clone(&settings),
+            blobs: blobs.clone(),
+            buckets: buckets.clone(),
+            multipart: multipart.clone(),
+            auth: Arc::clone(&auth),
+            wall,
+        }
+    }
+}

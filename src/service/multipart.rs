@@ -1,0 +1,158 @@
+//! Multipart uploads: their ids, limits and completion. The store of the node where an upload began keeps its parts.
+//!
+//! 1. The parts are removed only after the object is durable. After a crash the client can complete the upload again.
+//! 2. A completion continues if the client disconnects. A repeated request waits for it.
+//! 3. The object records the id of its upload, so a repeated request succeeds for as long as that object is the winner.
+//!    It still waits for the second copy, which the earlier request may not have got.
+//!
+//! An upload that receives no part for a week is removed by [`crate::jobs`].
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::{fmt, io};
+
+use gossip_cdn_protocol::NodeId;
+use gossip_cdn_server::clock;
+use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_store::{Multipart, Plan, Store};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use uuid::Uuid;
+
+use crate::Error;
+use crate::blobs::{Arrived, Blobs, Condition};
+use crate::buckets::Buckets;
+
+/// The highest number of a part, as in S3.
+pub const MAX_PARTS: u16 = 10_000;
+/// Most unfinished uploads at one node. A guess: a list reads them all.
+const MAX_UPLOADS: usize = 10_000;
+/// The entry of an object's system metadata that names its upload.
+const UPLOAD: &str = "upload";
+
+/// The system metadata of an object: its entity tag, checksum and parts.
+type Metadata = BTreeMap<String, String>;
+
+/// The name of an upload. It tells other nodes where its parts go.
+#[derive(Debug, Clone, Copy)]
+pub struct UploadId {
+    /// A UUID of version 7, so that the uploads of a key are listed in the order in which they began.
+    pub upload: Uuid,
+    /// The node that stores its parts.
+    pub node: NodeId,
+}
+
+impl UploadId {
+    /// Parses an id that a client sent.
+    pub fn read(text: &str) -> Result<Self, Error> {
+        let id = text.split_once('.').and_then(|(upload, node)| Some(Self { upload: upload.parse().ok()?, node: node.parse().ok()? }));
+        id.ok_or(Error::UnknownUpload)
+    }
+}
+
+impl fmt::Display for UploadId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.upload, self.node)
+    }
+}
+
+/// The multipart uploads of a node.
+#[derive(Clone)]
+pub struct MultipartUploads {
+    store: Store,
+    blobs: Blobs,
+    buckets: Buckets,
+    tasks: Tasks,
+    /// The uploads that are being completed or aborted: at most one entry for each request in flight.
+    locks: Arc<parking_lot::Mutex<BTreeMap<Uuid, Weak<Mutex<()>>>>>,
+}
+
+impl MultipartUploads {
+    pub(crate) fn new(store: Store, blobs: Blobs, buckets: Buckets, tasks: Tasks) -> Self {
+        Self { store, blobs, buckets, tasks, locks: Arc::default() }
+    }
+
+    /// Begins an upload, durably. Fails if the network has no capacity, or this node has too many unfinished uploads.
+    pub async fn begin(&self, plan: Plan) -> Result<UploadId, Error> {
+        self.blobs.check_place(0).await?;
+        if self.store.multiparts().await.map_err(upload_error)?.len() >= MAX_UPLOADS {
+            return Err(Error::Busy(1, format!("This node has {MAX_UPLOADS} unfinished uploads. Complete or abort some.")));
+        }
+        let random = clock::entropy().map_err(Error::internal)?;
+        let upload = uuid::Builder::from_unix_timestamp_millis(plan.begun.0, &std::array::from_fn(|n| random[n])).into_uuid();
+        self.store.multipart(upload).begin(plan).await.map_err(upload_error)?;
+        Ok(UploadId { upload, node: self.store.identity().id })
+    }
+
+    /// The upload with that id, if it is for that key.
+    pub async fn find(&self, id: &str, bucket: &str, key: &str) -> Result<(Multipart, Plan), Error> {
+        let upload = self.store.multipart(UploadId::read(id)?.upload);
+        let plan = upload.plan().await.map_err(upload_error)?;
+        if plan.object.bucket == bucket && plan.object.key == key { Ok((upload, plan)) } else { Err(Error::UnknownUpload) }
+    }
+
+    /// Removes an upload and its parts.
+    pub async fn abort(&self, id: &str, bucket: &str, key: &str) -> Result<(), Error> {
+        let (upload, _) = self.find(id, bucket, key).await?;
+        let _lock = self.lock(upload.id).await;
+        upload.remove().await.map_err(upload_error)
+    }
+
+    /// Waits until no other request completes or aborts that upload.
+    pub fn lock(&self, upload: Uuid) -> impl Future<Output = OwnedMutexGuard<()>> {
+        let mut locks = self.locks.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&upload).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(upload, Arc::downgrade(&lock));
+        lock.lock_owned()
+    }
+
+    /// The metadata of the key's object, if an earlier request made it from that upload.
+    pub async fn completed(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Metadata>, Error> {
+        let object = self.buckets.object(bucket, key)?.and_then(|(_, payload)| payload.object);
+        let Some(object) = object.filter(|object| object.facts.get(UPLOAD) == Some(&upload.to_string())) else { return Ok(None) };
+        self.buckets.confirm(bucket, key).await?;
+        remove(&self.store.multipart(upload)).await;
+        Ok(Some(object.facts))
+    }
+
+    /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
+    pub async fn complete(
+        &self,
+        (upload, lock): (Multipart, OwnedMutexGuard<()>),
+        size: u64,
+        condition: Condition,
+        join: impl Future<Output = Result<Arrived, Error>> + Send + 'static,
+    ) -> Result<Metadata, Error> {
+        self.blobs.check_size(size)?;
+        let (permit, buckets) = (self.blobs.admit(size).await?, self.buckets.clone());
+        let work = self.tasks.spawn(async move {
+            let _held = (lock, permit);
+            let mut arrived = join.await?;
+            let metadata = &mut arrived.object.get_or_insert_default().facts;
+            metadata.insert(UPLOAD.to_owned(), upload.id.to_string());
+            let metadata = metadata.clone();
+            buckets.put(arrived, condition).await?;
+            remove(&upload).await;
+            Ok(metadata)
+        });
+        work.await.map_err(|_| Error::Stopped)?
+    }
+}
+
+/// Converts an error of the files of a multipart upload.
+pub fn upload_error(error: io::Error) -> Error {
+    if error.kind() == io::ErrorKind::NotFound {
+        Error::UnknownUpload
+    } else if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) {
+        Error::Part("A part was replaced in the meantime, or is damaged. Upload the parts again.".to_owned())
+    } else {
+        Error::of_disk(error)
+    }
+}
+
+/// Removes the parts of a published object, if they are there. If that fails, they expire later.
+async fn remove(upload: &Multipart) {
+    if let Some(error) = upload.remove().await.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+        tracing::warn!(upload = %upload.id, "cannot remove the parts of a completed upload: {error}");
+    }
+}

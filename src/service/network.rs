@@ -1,0 +1,94 @@
+//! What the APIs ask the core about the network: owners, sibling nodes, the replication factor, and capacity.
+
+use gossip_cdn_protocol::io::Target;
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::placement::layout::PlacementStatus;
+use gossip_cdn_protocol::placement::{Site, suffice};
+use gossip_cdn_protocol::{Node, NodeId, Store as _};
+use gossip_cdn_schema::placement::{PlacementShown, SiteShown, VaultShown};
+use gossip_cdn_store::Store;
+
+use crate::{Error, Service};
+
+impl Service {
+    /// The owner of that name. Fails with [`Error::UnknownPath`] if it has no node that is still a member.
+    pub async fn owner_named(&self, name: String) -> Result<OwnerId, Error> {
+        let found = self.driver.look(move |node, _| {
+            let mut members = node.membership().others().map(|(member, _)| member).chain([node.membership().me()]);
+            members.find(|member| !member.is_expelled() && member.owner_name() == Some(&name)).map(|member| member.owner())
+        });
+        found.await?.ok_or(Error::UnknownPath)
+    }
+
+    /// The other live nodes of this node's owner, or only that one of them.
+    pub async fn own_nodes(&self, only: Option<NodeId>) -> Result<Vec<Target>, Error> {
+        let targets = self.driver.look(move |node, _| {
+            let members = node.membership();
+            let live = members.others().filter(|(member, _)| member.state.is_live()).map(|(member, _)| member.id);
+            live.filter(|id| members.is_own(*id) && only.is_none_or(|only| only == *id)).filter_map(|id| members.target(id)).collect()
+        });
+        Ok(targets.await?)
+    }
+
+    /// How many nodes keep each payload; `None` if all do.
+    pub async fn replication_factor(&self) -> Result<Option<usize>, Error> {
+        Ok(self.driver.look(|node, _| node.settings().copies.number()).await?)
+    }
+
+    /// Refuses an upload that asks for more copies than the network keeps.
+    pub async fn check_copies(&self, wanted: usize) -> Result<(), Error> {
+        if wanted > 1
+            && let Some(most) = self.replication_factor().await?.filter(|most| wanted > *most)
+        {
+            let detail = format!("This network has copies={most}. Ask for no more, or run `gossip-cdn settings copies={wanted}`.");
+            return Err(Error::Invalid("too-many-copies", detail));
+        }
+        Ok(())
+    }
+
+    /// The replication settings, the capacity of each node, and what this node keeps.
+    pub async fn placement(&self) -> Result<PlacementShown, Error> {
+        Ok(self.driver.look(|node, _| shown(node)).await?)
+    }
+}
+
+fn shown(node: &Node<Store>) -> PlacementShown {
+    let (PlacementStatus { settings, sites, short, open, is_sweeping }, store) = (node.placement(), node.records().store());
+    let others = || sites.iter().filter(|site| site.id != node.id() && site.offer.gives()).map(|site| site.owner);
+    let usage = store.usage();
+    PlacementShown {
+        copies: settings.copies.to_string(),
+        away: settings.away,
+        space: store.space().given,
+        kept: usage.payloads.saturating_sub(usage.cached),
+        kept_bytes: usage.payload_bytes.saturating_sub(usage.cached_bytes),
+        cached_bytes: usage.cached_bytes,
+        short,
+        open,
+        sweeping: is_sweeping,
+        draining: sites.iter().any(|site| site.id == node.id() && !site.offer.gives()),
+        copies_elsewhere: (1..=u8::MAX.into()).take_while(|copies| suffice(others(), *copies)).count(),
+        object_store: usage.vault.map(|vault| VaultShown {
+            bytes: vault.bytes,
+            cached_bytes: vault.spare_bytes,
+            unsent_bytes: vault.unsent_bytes,
+            undeleted: vault.doomed,
+            failing: store.vault_fault().is_some(),
+        }),
+        nodes: sites.iter().filter_map(|site| site_shown(node, site)).collect(),
+    }
+}
+
+fn site_shown(node: &Node<Store>, site: &Site) -> Option<SiteShown> {
+    let member = node.membership().member(site.id)?;
+    Some(SiteShown {
+        id: site.id.to_string(),
+        address: member.address.clone(),
+        owner: member.owner_name().map(str::to_owned),
+        owner_uses: node.contribution(site.owner, 0).map(|contribution| contribution.uses),
+        zone: site.offer.zone.clone(),
+        live: site.is_live,
+        space: if site.offer.gives() { site.offer.space } else { 0 },
+        room: site.offer.room,
+    })
+}

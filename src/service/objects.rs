@@ -1,0 +1,18 @@
+//! The metadata of an object: which headers of an upload are stored and sent to its readers.
+
+use gossip_cdn_protocol::object::{BadObject, Object, is_kept_header};
+
+use crate::Error;
+
+/// Describes the object that an upload writes. `lines` are the request's headers, with their names in lowercase.
+///
+/// Repeated headers are joined with commas (RFC 9110 section 5.3). Fails if a stored header is not UTF-8, or if the
+/// bucket name, the key or the headers break a limit.
+pub fn describe<'a>(bucket: &str, key: &str, lines: impl Iterator<Item = (&'a str, &'a [u8])>) -> Result<Object, Error> {
+    let mut object = Object::new(bucket, key);
+    for (name, value) in lines.filter(|(name, _)| is_kept_header(name)) {
+        let value = str::from_utf8(value).map_err(|_| Error::Object(BadObject::Header))?;
+        object.headers.entry(name.to_owned()).and_modify(|joined| joined.extend([", ", value])).or_insert_with(|| value.to_owned());
+    }
+    object.validate().map(|()| object).map_err(Error::Object)
+}

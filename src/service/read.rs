@@ -1,0 +1,93 @@
+//! The read path of all APIs: resolves a GUID to a version, and finds a source for its bytes.
+//!
+//! The sources are tried in this order.
+//!
+//! 1. The disk or the remote tier of this node.
+//! 2. On a cache miss: a fetch into the cache, if the payload fits there and its first byte arrives quickly.
+//! 3. A relay from the nodes that placement names as its keepers. A relay stores nothing.
+//! 4. A fetch that searches the whole network, with a longer timeout.
+//! 5. A relay from any node that confirms a copy, if this node has no space or its remote tier is failing.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use gossip_cdn_protocol::{BlobId, Member, Payload, Record, VersionId};
+use gossip_cdn_runtime::peers::{self, Relay};
+use gossip_cdn_store::Moment;
+
+use crate::blobs::Opened;
+use crate::{Error, Service};
+
+/// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch may wait behind
+/// others, or be far from the range. A guess: a round trip between continents.
+const CACHE_PATIENCE: Duration = Duration::from_millis(250);
+/// A version that has a payload. Drop or open it soon, because it holds a read transaction of the store.
+pub struct Found {
+    /// Its blob.
+    pub blob: BlobId,
+    /// Its id.
+    pub version: VersionId,
+    /// The description of its bytes.
+    pub payload: Payload,
+    /// All live versions of the blob.
+    pub record: Record,
+    /// The store as of the commit that had this record, so that a concurrent overwrite cannot remove the bytes.
+    view: Cell<Option<Moment>>,
+}
+
+impl Service {
+    /// Finds the version `wanted` of a blob, or else its winner.
+    pub fn find(&self, blob: BlobId, wanted: Option<VersionId>) -> Result<Found, Error> {
+        let (record, view) = self.store.moment(blob)?.ok_or(Error::UnknownBlob)?;
+        let version = match wanted {
+            Some(wanted) => record.version(wanted).ok_or(Error::UnknownVersion)?,
+            None => record.winner().ok_or(Error::UnknownBlob)?,
+        };
+        let payload = version.content.payload().ok_or(Error::Deleted(version.id()))?.clone();
+        Ok(Found { blob, version: version.id(), payload, record, view: Cell::new(Some(view)) })
+    }
+
+    /// Finds the winner of a blob; `None` if the blob is unknown here or deleted.
+    pub fn find_live(&self, blob: BlobId) -> Result<Option<Found>, Error> {
+        match self.find(blob, None) {
+            Err(Error::UnknownBlob | Error::Deleted(_)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Opens the payload of a version, to be read from the offset `from` on.
+    pub async fn open(&self, found: &Found, from: u64) -> Result<Opened, Error> {
+        let Found { blob, version, ref payload, .. } = *found;
+        let here = found.view.take().map_or_else(|| self.store.payload(payload.hash), |view| view.payload(payload.hash))?;
+        if here.is_none()
+            && let Some(keepers) = self.driver.likely_holders(payload.hash, payload.size, version.origin).await?
+        {
+            if self.store.may_cache(payload.size)
+                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_PATIENCE, self.blobs.open(blob, payload, None, from)).await
+            {
+                return Ok(opened);
+            }
+            if let Ok(opened) = self.relay(payload, keepers, from).await {
+                return Ok(opened);
+            }
+        }
+        match self.blobs.open(blob, payload, here, from).await {
+            Err(Error::NoRoom) => {
+                let holders = self.driver.holders(blob).await?.filter(|found| found.version == version).ok_or(Error::NoRoom)?.holders;
+                self.relay(payload, holders, from).await
+            }
+            Err(Error::VaultAway) => {
+                let (mut holders, me) = (self.driver.holders(blob).await?.ok_or(Error::VaultAway)?.holders, self.store.identity().id);
+                holders.retain(|holder| holder.id != me);
+                self.relay(payload, holders, from).await.or(Err(Error::VaultAway))
+            }
+            opened => opened,
+        }
+    }
+
+    async fn relay(&self, payload: &Payload, holders: Vec<Member>, from: u64) -> Result<Opened, Error> {
+        let (peers, head) = (self.peers.clone(), peers::head(&self.store, &self.settings.cluster));
+        let relay = Relay { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size };
+        self.blobs.pass_on(relay, from).await
+    }
+}
