@@ -1,11 +1,15 @@
-//! The `gossip-cdn` binary: parses the command line and runs the command. Only this file ends the process.
+//! The `gossip-cdn` binary: parses the command line, and runs the daemon or a client command.
+//!
+//! Only this file ends the process. `docs/architecture.md` is the map of the code.
 
 use std::io::{self, Write};
 
 use actix_web::rt::{System, SystemRunner};
-use gossip_cdn::app::{self, RunError};
-use gossip_cdn::cli::{self, Invocation, Misuse, USAGE};
-use gossip_cdn::config::{BootstrapConfig, DemoConfig, NodeConfig};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap_complete::Shell;
+use gossip_cdn_cli::{ClientCommand, USAGE};
+use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig};
+use gossip_cdn_daemon::{self as daemon, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
 use gossip_cdn_service::auth::{ACCESS_KEY, NO_SECRET};
 
@@ -14,17 +18,98 @@ use gossip_cdn_service::auth::{ACCESS_KEY, NO_SECRET};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+#[derive(Debug, Parser)]
+#[command(
+    name = "gossip-cdn",
+    version,
+    about = "A network of equal nodes that stores blobs: upload to any node, download from every node",
+    after_help = "Example: gossip-cdn demo, and in another terminal: gossip-cdn put photo.jpg",
+    arg_required_else_help = true
+)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a node
+    #[command(after_help = "Example: gossip-cdn node --listen 127.0.0.1:7701 --data ./node-1 --bootstrap http://127.0.0.1:7700")]
+    Node(Box<NodeArgs>),
+    /// Run a bootstrap node, which introduces new nodes to a network
+    #[command(after_help = "Example: gossip-cdn bootstrap --listen 127.0.0.1:7700 --data ./bootstrap")]
+    Bootstrap(BootstrapConfig),
+    /// Run a bootstrap node and several nodes in one process, to try things out
+    #[command(after_help = "Example: gossip-cdn demo --nodes 5")]
+    Demo(DemoConfig),
+    /// Print a completion script for a shell
+    #[command(after_help = "Example: gossip-cdn completions bash > ~/.local/share/bash-completion/completions/gossip-cdn")]
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+    #[command(flatten)]
+    Client(ClientCommand),
+}
+
+/// What the command line asks for.
+enum Invocation {
+    /// Serve as a node.
+    Node(Box<NodeConfig>),
+    /// Serve as a bootstrap node.
+    Bootstrap(BootstrapConfig),
+    /// Serve as a small network.
+    Demo(DemoConfig),
+    /// Print this and exit.
+    Print(Vec<u8>),
+    /// Ask a node; see [`gossip_cdn_cli::run`].
+    Client(ClientCommand),
+}
+
+/// Why the command line gives no [`Invocation`].
+enum Misuse {
+    /// The command line itself is wrong, or asks for help or the version.
+    Arguments(clap::Error),
+    /// A value is out of range, or the configuration file cannot be read.
+    Config(ConfigError),
+}
+
+/// Parses the command line. For the commands that serve, also reads the environment and the configuration file.
+fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invocation, Misuse> {
+    let matches = Cli::command().try_get_matches_from(arguments).map_err(Misuse::Arguments)?;
+    let command = Cli::from_arg_matches(&matches).map_err(Misuse::Arguments)?.command;
+    match command {
+        Command::Node(arguments) => {
+            let by_hand = |name: &str| {
+                let node = matches.subcommand_matches("node");
+                node.and_then(|node| node.value_source(name)) == Some(clap::parser::ValueSource::CommandLine)
+            };
+            NodeConfig::resolve(*arguments, by_hand).map(|config| Invocation::Node(Box::new(config))).map_err(Misuse::Config)
+        }
+        Command::Bootstrap(config) => config.check().map(|()| Invocation::Bootstrap(config)).map_err(Misuse::Config),
+        Command::Demo(config) => config.check().map(|()| Invocation::Demo(config)).map_err(Misuse::Config),
+        Command::Completions { shell } => Ok(Invocation::Print(completions(shell))),
+        Command::Client(command) => Ok(Invocation::Client(command)),
+    }
+}
+
+fn completions(shell: Shell) -> Vec<u8> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "gossip-cdn", &mut script);
+    script
+}
+
 fn main() {
     // Keep the system until the process ends: a thread may still read standard input, and dropping the system would
     // wait for it.
-    let (code, _system) = match cli::parse(std::env::args_os()) {
+    let (code, _system) = match parse(std::env::args_os()) {
         Ok(Invocation::Node(config)) => (node(*config), None),
         Ok(Invocation::Bootstrap(config)) => (bootstrap(config), None),
         Ok(Invocation::Demo(config)) => (demo(config), None),
         Ok(Invocation::Print(text)) => (print(&text), None),
         Ok(Invocation::Client(command)) => {
             let system = System::new();
-            (system.block_on(cli::run(command)), Some(system))
+            (system.block_on(gossip_cdn_cli::run(command)), Some(system))
         }
         Err(Misuse::Arguments(error)) => (show(&error), None),
         Err(Misuse::Config(error)) => (complain(&error, USAGE), None::<SystemRunner>),
@@ -33,21 +118,21 @@ fn main() {
 }
 
 fn node(config: NodeConfig) -> i32 {
-    let announce = |node: &app::RunningNode| {
+    let announce = |node: &daemon::RunningNode| {
         print(format!("listening on http://{} node {}\n", node.address, node.id).as_bytes());
     };
-    serve(config.log_format, &config.log.clone(), app::run_node(config, announce))
+    serve(config.log_format, &config.log.clone(), daemon::run_node(config, announce))
 }
 
 fn bootstrap(config: BootstrapConfig) -> i32 {
     let announce = |address| {
         print(format!("listening on http://{address} bootstrap\n").as_bytes());
     };
-    serve(config.log_format, &config.log, app::run_bootstrap(config.node, announce))
+    serve(config.log_format, &config.log, daemon::run_bootstrap(config.node, announce))
 }
 
 fn demo(config: DemoConfig) -> i32 {
-    let announce = |demo: &app::RunningDemo| {
+    let announce = |demo: &daemon::RunningDemo| {
         let mut text = format!("listening on http://{} bootstrap\n", demo.bootstrap.address);
         for node in &demo.nodes {
             text.push_str(&format!("listening on http://{} node {}\n", node.address, node.id));
@@ -61,7 +146,7 @@ fn demo(config: DemoConfig) -> i32 {
         }
         print(text.as_bytes());
     };
-    serve(config.log_format, &config.log.clone(), app::run_demo(config, announce))
+    serve(config.log_format, &config.log.clone(), daemon::run_demo(config, announce))
 }
 
 /// Runs a server with a log, and returns the exit code.
@@ -92,4 +177,58 @@ fn print(text: &[u8]) -> i32 {
 fn complain(error: &dyn std::fmt::Display, code: i32) -> i32 {
     writeln!(io::stderr(), "gossip-cdn: {error}").ok();
     code
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<Invocation, Misuse> {
+        parse(line.split(' ').map(Into::into))
+    }
+
+    #[test]
+    fn the_definition_of_the_command_line_is_sound() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_shows_an_example() {
+        for command in Cli::command().get_subcommands() {
+            assert!(command.get_after_help().is_some_and(|help| help.to_string().starts_with("Example: gossip-cdn ")), "{command}");
+            assert!(command.get_about().is_some(), "{command}");
+        }
+    }
+
+    #[test]
+    fn wrong_calls_are_told_from_requests_for_help() {
+        let code = |line| match parsed(line) {
+            Err(Misuse::Arguments(error)) => error.exit_code(),
+            Err(Misuse::Config(_)) => USAGE,
+            Ok(_) => -1,
+        };
+        assert_eq!(code("gossip-cdn --version"), 0);
+        assert_eq!(code("gossip-cdn put --help"), 0);
+        assert_eq!(code("gossip-cdn help put"), 0);
+        for wrong in [
+            "gossip-cdn",
+            "gossip-cdn fly",
+            "gossip-cdn get",
+            "gossip-cdn get x",
+            "gossip-cdn ls --node nowhere",
+            "gossip-cdn demo --nodes 0",
+            "gossip-cdn bootstrap --host a/b",
+            "gossip-cdn bootstrap --cluster ",
+        ] {
+            assert_eq!(code(wrong), USAGE, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn every_shell_gets_its_completions() {
+        for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
+            let Ok(Invocation::Print(script)) = parsed(&format!("gossip-cdn completions {shell}")) else { panic!("{shell}") };
+            assert!(String::from_utf8(script).unwrap().contains("holders"), "{shell}");
+        }
+    }
 }

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::object::Object;
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::list::{PAGE, size_of};
 use super::screen::{Screen, entries, printable, table, text_of};
 use super::{Connection, Outcome};

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::address::{BlobName, BlobRef, NodeUrl};
-use super::fault::CommandFault;
+use super::error::CommandFault;
 use super::screen::printable;
 
 /// How long connecting may take.

@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::client::Client;
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, bytes, entries, printable, table};
 use super::{Connection, Outcome};
 use gossip_cdn_server::clock::Clock;

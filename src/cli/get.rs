@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use super::address::{BlobName, BlobRef};
 use super::client::Client;
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
 use fetch::Break;

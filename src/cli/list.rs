@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::address::BlobName;
 use super::client::{Client, with_query};
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, bytes, entries, printable, table, text_of};
 use super::{Connection, Outcome};
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::client::{Client, chunk, collect, with_query};
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, text_of};
 use super::{Connection, Outcome};
 

@@ -6,7 +6,7 @@ use clap::Args;
 use gossip_cdn_protocol::NodeId;
 use serde_json::Value;
 
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::list::delete;
 use super::screen::{Screen, entries, is_watched, printable, table, text_of};
 use super::{Connection, Outcome};

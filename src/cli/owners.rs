@@ -10,7 +10,7 @@ use gossip_cdn_protocol::owner::{MAX_NAME, is_name};
 use serde_json::Value;
 
 use super::client::{Client, collect};
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, entries, text_of};
 use super::{Connection, Outcome};
 use gossip_cdn_schema::time::Span;

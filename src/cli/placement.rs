@@ -8,7 +8,7 @@ use gossip_cdn_protocol::placement::layout::CopyCount;
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, bytes, entries, text_of};
 use super::{Connection, Outcome};
 use gossip_cdn_schema::time::Span;

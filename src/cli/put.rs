@@ -35,7 +35,7 @@ use walkdir::{DirEntry, WalkDir};
 use self::folder::FolderUpload;
 use super::bucket::KeyRef;
 use super::client::{self, Client, IDLE, with_query};
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
 use gossip_cdn_schema::keys::path_of;

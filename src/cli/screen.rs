@@ -10,7 +10,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::Value;
 
-use super::fault::CommandFault;
+use super::error::CommandFault;
 
 const BAR: &str = "{msg:30!} {bytes:>11} of {total_bytes:>11} {binary_bytes_per_sec:>13} {eta:>4} {wide_bar}";
 const SPINNER: &str = "{msg:30!} {bytes:>11} {binary_bytes_per_sec:>13} {spinner}";

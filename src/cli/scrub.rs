@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::client::Client;
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::screen::{Screen, bytes, is_watched};
 use super::{Connection, Outcome};
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::address::BlobName;
 use super::client::{Client, collect, with_query};
-use super::fault::{CommandFault, Tally};
+use super::error::{CommandFault, Tally};
 use super::list::delete;
 use super::screen::{Screen, bytes, entries, table, text_of};
 use super::{Connection, Outcome};

@@ -30,8 +30,8 @@ use gossip_cdn_service::{Error, Service};
 
 pub(crate) use self::exposure::confine;
 pub(crate) use self::watched::Watched;
-use super::errors::HttpError;
-use super::keys::KeyPath;
+use crate::buckets::keys::KeyPath;
+use crate::errors::HttpError;
 
 /// The paths that need no right: the empty web UI, health checks, and descriptions of the API.
 const OPEN: [&str; 5] = ["/", "/-/admin-token", "/healthz", "/openapi.json", "/readyz"];

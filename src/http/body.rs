@@ -7,14 +7,13 @@ use actix_web::error::PayloadError;
 use futures_util::StreamExt as _;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::timeout::Patience;
-
 use gossip_cdn_service::Error;
 
 /// Most bytes that may follow the last part of a form.
 const MAX_EPILOGUE: u64 = 64 << 10;
 
 /// Reads what follows a form's last part, to make sure that the body is complete.
-pub(super) async fn finish(body: &mut Body, patience: Patience) -> Result<(), Error> {
+pub(crate) async fn finish(body: &mut Body, patience: Patience) -> Result<(), Error> {
     let mut size = 0;
     while let Some(chunk) = body.next().await {
         size += chunk.map_err(|error| cut(error, patience))?.len() as u64;
@@ -26,13 +25,13 @@ pub(super) async fn finish(body: &mut Body, patience: Patience) -> Result<(), Er
 }
 
 /// Why a body ended early.
-pub(super) fn cut(error: PayloadError, patience: Patience) -> Error {
+pub(crate) fn cut(error: PayloadError, patience: Patience) -> Error {
     let stalled = matches!(&error, PayloadError::Io(error) if error.kind() == io::ErrorKind::TimedOut);
     if stalled { Error::BodyStalled(patience) } else { Error::BodyCut(error.to_string()) }
 }
 
 /// Why a form ended early, or cannot be read.
-pub(super) fn bad_form(error: MultipartError, patience: Patience) -> Error {
+pub(crate) fn bad_form(error: MultipartError, patience: Patience) -> Error {
     if let MultipartError::Payload(error) = error {
         cut(error, patience)
     } else if matches!(error, MultipartError::Incomplete) {

@@ -1,24 +1,27 @@
 //! The buckets of this node's owner in JSON: lists of buckets and of keys, and their settings.
 
-use crate::http::errors::HttpError;
+pub(crate) mod keys;
+pub(crate) mod objects;
+
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_protocol::grant::Right;
-use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::auth::Resource;
-use gossip_cdn_store::{KeyQuery, ListedObject};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-use super::auth::principal;
-use super::described::written;
-use super::keys::bucket_name;
-use super::links::origin_of;
-use super::list::page_limit;
+use gossip_cdn_schema::blobs::written;
+use gossip_cdn_schema::buckets::{BucketShown, BucketsShown, KeysShown, ObjectShown};
 use gossip_cdn_schema::keys::path_of;
+use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::Bucket;
+use gossip_cdn_store::{KeyQuery, ListedObject};
+use serde::Deserialize;
+
+use crate::auth::principal;
+use crate::blobs::list::page_limit;
+use crate::buckets::keys::bucket_name;
+use crate::errors::HttpError;
+use crate::links::origin_of;
 
 const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 
@@ -26,7 +29,7 @@ const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-pub(super) struct NamesQuery {
+pub(crate) struct NamesQuery {
     /// Only names that begin with this.
     prefix: String,
     /// For keys: those that have this text after the prefix are listed as one folder. Usually a slash.
@@ -40,67 +43,15 @@ pub(super) struct NamesQuery {
 /// The new settings of a bucket.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct BucketChange {
+pub(crate) struct BucketChange {
     /// Whether everybody may read and list it.
     public: bool,
-}
-
-/// A bucket.
-#[derive(Debug, Serialize, ToSchema)]
-struct BucketShown {
-    /// Its name.
-    name: String,
-    /// Its link at this node, which ends in a slash.
-    url: String,
-    /// When it was made.
-    created: String,
-    /// Whether it was made public.
-    public: bool,
-    /// Whether its readers need a token at this node.
-    needs_token: bool,
-}
-
-/// A page of buckets.
-#[derive(Debug, Serialize, ToSchema)]
-struct BucketsShown {
-    /// The buckets, by name.
-    buckets: Vec<BucketShown>,
-    /// The `after` of the next page; null at the end.
-    next: Option<String>,
-}
-
-/// A page of keys.
-#[derive(Debug, Serialize, ToSchema)]
-struct KeysShown {
-    /// Their bucket.
-    bucket: BucketShown,
-    /// The folders, each with the prefix and the delimiter.
-    folders: Vec<String>,
-    /// The objects, in the order of the bytes of their keys.
-    objects: Vec<ObjectShown>,
-    /// The `after` of the next page; null at the end.
-    next: Option<String>,
-}
-
-/// An object in a list.
-#[derive(Debug, Serialize, ToSchema)]
-struct ObjectShown {
-    /// Its GUID.
-    id: String,
-    /// Its whole key.
-    key: String,
-    /// Bytes.
-    size: u64,
-    /// BLAKE3 of the bytes, in hexadecimal.
-    blake3: String,
-    /// When its winner was written.
-    created: String,
 }
 
 /// Lists the buckets.
 #[utoipa::path(tag = "buckets", params(NamesQuery), responses((status = 200, description = "A page of buckets", body = BucketsShown)))]
 #[get("/-/buckets")]
-pub(super) async fn list_buckets(
+pub(crate) async fn list_buckets(
     request: HttpRequest,
     query: Query<NamesQuery>,
     service: Data<Service>,
@@ -117,7 +68,7 @@ pub(super) async fn list_buckets(
     responses((status = 200, description = "A page of keys", body = KeysShown),
         (status = 404, description = "Unknown", content_type = "application/problem+json")))]
 #[get("/-/buckets/{bucket}")]
-pub(super) async fn list_keys(
+pub(crate) async fn list_keys(
     request: HttpRequest,
     name: Path<String>,
     query: Query<NamesQuery>,
@@ -139,7 +90,7 @@ pub(super) async fn list_keys(
     responses((status = 201, description = "Made", body = BucketShown),
         (status = 200, description = "It was there, and stays as it is", body = BucketShown)))]
 #[put("/-/buckets/{bucket}")]
-pub(super) async fn make_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn make_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let is_new = service.buckets.make(authorized(&request, &service, Right::Write, &name)?).await?;
     Ok(if is_new { HttpResponse::Created() } else { HttpResponse::Ok() }.json(find(&request, &service, &name)?))
 }
@@ -151,7 +102,7 @@ pub(super) async fn make_bucket(request: HttpRequest, name: Path<String>, servic
     responses((status = 200, description = "Changed", body = BucketShown),
         (status = 404, description = "Unknown", content_type = "application/problem+json")))]
 #[patch("/-/buckets/{bucket}")]
-pub(super) async fn change_bucket(
+pub(crate) async fn change_bucket(
     request: HttpRequest,
     name: Path<String>,
     change: Query<BucketChange>,
@@ -168,7 +119,7 @@ pub(super) async fn change_bucket(
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 409, description = "It has objects", content_type = "application/problem+json")))]
 #[delete("/-/buckets/{bucket}")]
-pub(super) async fn remove_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn remove_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     service.buckets.remove(authorized(&request, &service, Right::Delete, &name)?).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -9,7 +9,8 @@ use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::{Error, ErrorKind};
 
-use super::{HINT, State};
+use crate::HINT;
+use crate::State;
 
 /// The error of a route. Every error of the service converts to it.
 #[derive(Debug)]

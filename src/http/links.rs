@@ -7,12 +7,11 @@ use actix_web::HttpRequest;
 use actix_web::http::header;
 use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_server::transport::Encrypted;
-
 use gossip_cdn_service::Settings;
 
 /// The base URL of links: the public one if the operator set it, else the one that the client uses, else the node's own
 /// address.
-pub(super) fn origin_of(request: &HttpRequest, settings: &Settings) -> String {
+pub(crate) fn origin_of(request: &HttpRequest, settings: &Settings) -> String {
     settings.public_url.clone().unwrap_or_else(|| as_seen(request, &settings.address))
 }
 

@@ -4,9 +4,10 @@
 //!
 //! Clients never see the messages that carry conditional writes, because these name keys that may be private.
 
+pub(crate) mod stream;
+
 use std::time::Duration;
 
-use crate::http::errors::HttpError;
 use actix_web::http::{StatusCode, header};
 use actix_web::web::{Data, Path, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post, put};
@@ -14,26 +15,27 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt as _;
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::history::disk::{Order, Place};
 use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY, Message, MessageId};
 use gossip_cdn_protocol::io::{AdoptFault, Say, Standing};
-use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::auth::UploadQuota;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-use super::auth::{self, MayAdmin, MayWrite};
-use super::body;
-use super::errors::{self, refuse_upload};
-use super::upload::{content_length, content_type};
-use gossip_cdn_protocol::Store as _;
 use gossip_cdn_schema::headers::essence;
+use gossip_cdn_schema::messages::{HistoryPage, MessageShown, Taken};
+use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body as Incoming;
 use gossip_cdn_server::timeout::Patience;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::UploadQuota;
 use gossip_cdn_service::media::media_type;
 use gossip_cdn_store::History;
+use serde::Deserialize;
+
+use crate::auth::{self, MayAdmin, MayWrite};
+use crate::blobs::upload::{content_length, content_type};
+use crate::body;
+use crate::errors::HttpError;
+use crate::errors::{self, refuse_upload};
 
 /// Messages of a page by default.
 const LIMIT: usize = 100;
@@ -47,7 +49,7 @@ const MAX_TIMEOUT: f64 = 300.0;
 /// The query of a new message.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Manner {
+pub(crate) struct Manner {
     /// `causal` (default): after everything that this node had delivered, and after its earlier causal messages.
     /// `ordered`: with the same number on every node. A causal message that follows the 201 comes after it everywhere.
     channel: Option<String>,
@@ -57,62 +59,10 @@ pub(super) struct Manner {
     timeout: Option<f64>,
 }
 
-/// A message that was taken.
-#[derive(Debug, Serialize, ToSchema)]
-struct Taken {
-    /// Its name.
-    id: String,
-    /// The node that took it.
-    origin: String,
-    /// Its number among the messages of that node and channel.
-    sequence: u64,
-    /// causal or ordered.
-    channel: &'static str,
-    /// pending or delivered.
-    status: &'static str,
-    /// The decision that gave it its number; only for a delivered ordered message.
-    slot: Option<u64>,
-    /// Its number in the common order; only for a delivered ordered message.
-    number: Option<u64>,
-}
-
-/// A message of the history.
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct MessageShown {
-    #[serde(flatten)]
-    taken: Taken,
-    /// Media type of the body.
-    media_type: String,
-    /// The body: text, or base64 if `encoding` says so.
-    body: String,
-    /// `base64` if the body is not text, else absent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    encoding: Option<&'static str>,
-    /// When its origin took it, by that node's clock.
-    sent: String,
-    /// When this node delivered it, by this node's clock.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delivered: Option<String>,
-    /// The cursor to continue after it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) cursor: Option<String>,
-}
-
-/// A page of the history.
-#[derive(Debug, Serialize, ToSchema)]
-struct HistoryPage {
-    /// Delivered messages in the order in which this node delivered them, pending ones in the order of their names.
-    messages: Vec<MessageShown>,
-    /// The cursor of the next page; null at the end. A page before the end may be short or empty.
-    next: Option<String>,
-    /// Whether this node has everything that a majority of the voters had.
-    synchronised: bool,
-}
-
 /// The query of a page.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct HistoryParams {
+pub(crate) struct HistoryParams {
     /// The cursor of the page before, or of a message.
     after: Option<String>,
     /// Messages, 1 to 1000; 100 by default.
@@ -128,35 +78,31 @@ fn channel_name(channel: Channel) -> &'static str {
     }
 }
 
-impl Taken {
-    fn new(id: MessageId, delivered: bool, order: Option<Order>) -> Self {
-        Self {
-            id: id.to_string(),
-            origin: id.origin.to_string(),
-            sequence: id.sequence,
-            channel: channel_name(id.channel),
-            status: if delivered { "delivered" } else { "pending" },
-            slot: order.map(|order| order.slot),
-            number: order.map(|order| order.number),
-        }
+fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> Taken {
+    Taken {
+        id: id.to_string(),
+        origin: id.origin.to_string(),
+        sequence: id.sequence,
+        channel: channel_name(id.channel),
+        status: if delivered { "delivered" } else { "pending" },
+        slot: order.map(|order| order.slot),
+        number: order.map(|order| order.number),
     }
 }
 
-impl MessageShown {
-    pub(super) fn new(message: Message, place: Option<Place>, me: NodeId) -> Self {
-        let (body, encoding) = match message.body {
-            Body::Text(text) => (text, None),
-            Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64")),
-        };
-        Self {
-            taken: Taken::new(message.id, place.is_some(), place.and_then(|place| place.order)),
-            media_type: message.media_type,
-            body,
-            encoding,
-            sent: rfc3339(message.sent),
-            delivered: place.map(|place| rfc3339(place.delivered)),
-            cursor: place.map(|place| cursor(place.index, me)),
-        }
+pub(crate) fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageShown {
+    let (body, encoding) = match message.body {
+        Body::Text(text) => (text, None),
+        Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64")),
+    };
+    MessageShown {
+        taken: accepted(message.id, place.is_some(), place.and_then(|place| place.order)),
+        media_type: message.media_type,
+        body,
+        encoding,
+        sent: rfc3339(message.sent),
+        delivered: place.map(|place| rfc3339(place.delivered)),
+        cursor: place.map(|place| cursor(place.index, me)),
     }
 }
 
@@ -166,7 +112,7 @@ fn cursor(index: u64, me: NodeId) -> String {
 }
 
 /// The index in a cursor of this node.
-pub(super) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
+pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
     let bad = || Error::Invalid("bad-cursor", "This is not a cursor of a message history.".to_owned());
     let (index, node) = cursor.split_once('.').ok_or_else(bad)?;
     let (index, node) = (index.parse().map_err(|_| bad())?, node.parse::<NodeId>().map_err(|_| bad())?);
@@ -184,7 +130,7 @@ pub(super) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
         (status = 413, description = "Larger than 64 KiB", content_type = "application/problem+json"),
         (status = 503, description = "Too many messages wait to be delivered", content_type = "application/problem+json")))]
 #[post("/messages")]
-pub(super) async fn say(
+pub(crate) async fn say(
     _may: MayWrite,
     request: HttpRequest,
     manner: Query<Manner>,
@@ -220,7 +166,7 @@ pub(super) async fn say(
     let status = if delivered { StatusCode::CREATED } else { StatusCode::ACCEPTED };
     Ok(HttpResponse::build(status)
         .insert_header((header::LOCATION, format!("/messages/{}", said.id)))
-        .json(Taken::new(said.id, delivered, order)))
+        .json(accepted(said.id, delivered, order)))
 }
 
 fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
@@ -264,7 +210,7 @@ async fn read(mut incoming: Incoming, patience: Patience) -> Result<Vec<u8>, Err
 #[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page", body = HistoryPage),
     (status = 400, description = "Not a cursor, or one of another node", content_type = "application/problem+json")))]
 #[get("/messages")]
-pub(super) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let told = service.driver.status().await?;
     let limit = match wish.limit.unwrap_or(LIMIT) {
         0 => return Err(Error::Invalid("bad-query", "limit must be at least 1.".to_owned()).into()),
@@ -289,10 +235,7 @@ fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: N
     let last = page.last().map_or(after, |(place, _)| place.index);
     let next = (last < history.size().messages).then(|| cursor(last, me));
     Ok((
-        page.into_iter()
-            .filter(|(_, message)| !message.is_internal())
-            .map(|(place, message)| MessageShown::new(message, Some(place), me))
-            .collect(),
+        page.into_iter().filter(|(_, message)| !message.is_internal()).map(|(place, message)| describe(message, Some(place), me)).collect(),
         next,
     ))
 }
@@ -302,7 +245,7 @@ async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeI
     // Ask the core, not the store: an ordered message of another node waits in memory only.
     let page = service.driver.undelivered(after, limit).await?;
     let next = page.last().map(|message| message.id.to_string());
-    Ok((page.into_iter().filter(|message| !message.is_internal()).map(|message| MessageShown::new(message, None, me)).collect(), next))
+    Ok((page.into_iter().filter(|message| !message.is_internal()).map(|message| describe(message, None, me)).collect(), next))
 }
 
 /// Shows one message.
@@ -311,7 +254,7 @@ async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeI
     (status = 400, description = "Not a message's name", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
 #[get("/messages/{id}")]
-pub(super) async fn one(id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn one(id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let id = id.parse::<MessageId>()?;
     let me = service.store.identity().id;
     // Look for a pending message first: if it is delivered meanwhile, the history has it.
@@ -323,7 +266,7 @@ pub(super) async fn one(id: Path<String>, service: Data<Service>) -> Result<Http
     let (message, place) = found
         .filter(|(message, _)| !message.is_internal())
         .ok_or_else(|| Error::NotFound("unknown-message", format!("This node knows no message {id}.")))?;
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(MessageShown::new(message, place, me)))
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(describe(message, place, me)))
 }
 
 /// Leaves this node's history for another one that it met.
@@ -335,7 +278,7 @@ pub(super) async fn one(id: Path<String>, service: Data<Service>) -> Result<Http
     (status = 404, description = "This node has met no node of that history", content_type = "application/problem+json"),
     (status = 409, description = "The node left that history before", content_type = "application/problem+json")))]
 #[put("/messages/history/{id}")]
-pub(super) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let bad = |_| Error::Invalid("bad-name", "The id of a history is a GUID, as /status shows it.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     match service.driver.adopt_history(id).await {

@@ -7,22 +7,22 @@
 
 use std::fmt::Display;
 
-use crate::http::errors::HttpError;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get};
 use gossip_cdn_protocol::io::{MemberView, Status};
+use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Size, Text};
-use gossip_cdn_store::{ListQuery, Order};
-
-use super::auth::MayRead;
-use super::described::Described;
-use super::links::origin_of;
-use super::list::describe;
-use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_service::Audience;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
+use gossip_cdn_store::{ListQuery, Order};
+
+use crate::auth::MayRead;
+use crate::blobs::list::describe;
+use crate::errors::HttpError;
+use crate::links::origin_of;
 
 /// How many blobs the page shows.
 const NEWEST: usize = 20;
@@ -35,7 +35,7 @@ const MEMBERS: usize = 50;
 const SCRIPT: &str = "node.js";
 
 /// The files of the page.
-pub(super) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
+pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "buckets.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js"
     "marks.js" "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "share.js" "spread.js" "texts.js"
     "uploads.js" "placement.js"));
@@ -49,7 +49,7 @@ const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</
 /// Shows the node's page.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
-pub(super) async fn page(may_read: Option<MayRead>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn page(may_read: Option<MayRead>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let (settings, origin) = (&service.settings, origin_of(&request, &service.settings));
     let content = if may_read.is_some() { content(&service, &origin).await? } else { LOCKED.to_owned() };
     // The modules read this.
@@ -80,7 +80,7 @@ async fn content(service: &Service, origin: &str) -> Result<String, Error> {
 }
 
 /// The answer to a form: a page with the links.
-pub(super) fn uploaded(answer: HttpResponseBuilder, blobs: &[Described]) -> HttpResponse {
+pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[Described]) -> HttpResponse {
     let body = format!(
         "<h1>Stored</h1><p class=\"lead\">On the disk of this node, and spreading to all others.</p><section class=\"card\">{}</section>\
          <p><a href=\"/\">Back to the node</a></p>",

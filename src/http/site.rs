@@ -12,23 +12,24 @@ use actix_web::http::header;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::VersionId;
+use gossip_cdn_schema::keys::{base_name, is_folder};
+use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 use gossip_cdn_store::KeyQuery;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use self::hosts::Site;
-pub(super) use self::zip::Zips;
-use super::download::{self, DownloadQuery, is_set};
-use super::keys::KeyPath;
-use gossip_cdn_schema::keys::{base_name, is_folder};
-use gossip_cdn_server::content_policy::Stage;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+pub(crate) use self::zip::Zips;
+
+use crate::blobs::download::{self, DownloadQuery, is_set};
+use crate::buckets::keys::KeyPath;
 
 /// The query of a folder.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct FolderQuery {
+pub(crate) struct FolderQuery {
     /// For a folder: get all files in it and below it as one archive.
     zip: Option<String>,
     /// For the list of a folder: continue after this key.
@@ -36,7 +37,7 @@ pub(super) struct FolderQuery {
 }
 
 /// Answers a `GET` or `HEAD` of a client that may read the bucket.
-pub(super) async fn answer(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
+pub(crate) async fn answer(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
     let found = if is_folder(&path.key) { folder(request, service, path, stage).await } else { file(request, service, path, stage).await };
     let Err(error @ (Error::UnknownBlob | Error::Deleted(_))) = found else { return found };
     if let Some(page) = download::as_not_found(request, service, path.with_key("404.html".to_owned()).id(), stage).await? {

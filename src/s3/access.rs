@@ -16,7 +16,7 @@ use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
 use super::errors::{Failure, failure};
-use super::{Call, Door, elsewhere, screening};
+use super::{Call, Door, forward, validation};
 
 /// The operations that a public bucket allows to everybody.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
@@ -82,7 +82,7 @@ impl Call {
             return if is_public { Ok(()) } else { Err(failure) };
         }
         if ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"].contains(&operation) {
-            screening::check_plain(self)?;
+            validation::check_plain(self)?;
         }
         if self.header("x-amz-expected-bucket-owner").is_some_and(|owner| Some(owner) != self.owner().id.as_deref()) {
             return Err(failure!(AccessDenied, "The bucket has another owner than the request expects."));
@@ -92,7 +92,7 @@ impl Call {
             Box::pin(self.service.buckets.make(first)).await?;
         }
         match self.parameter("uploadId") {
-            Some(id) => Box::pin(elsewhere::pass_on(self, id)).await,
+            Some(id) => Box::pin(forward::pass_on(self, id)).await,
             None => Ok(()),
         }
     }

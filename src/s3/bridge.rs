@@ -12,9 +12,12 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::content_policy::Stage;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request;
 use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
@@ -22,10 +25,7 @@ use send_wrapper::SendWrapper;
 
 use super::errors::{Failure, failure};
 use super::frames::Reframer;
-use super::{Call, Door, screening};
-use gossip_cdn_server::body::{Body, GivenUp};
-use gossip_cdn_server::content_policy::Stage;
-use gossip_cdn_service::Service;
+use super::{Call, Door, validation};
 
 /// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
 const MAX_XML: usize = 4 << 20;
@@ -43,7 +43,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
     let (service, guards, payload) = request.extract::<(Data<Service>, _, _)>().await?;
     let call = Rc::new(Call {
         request: request.request().clone(),
-        parameters: screening::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
+        parameters: validation::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
         body: Body::new(payload, service.settings.patience),
         service,
         guards,
@@ -79,7 +79,7 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, Failure> {
     if call.request.method() == Method::OPTIONS {
         return Err(failure!(InvalidRequest, "OPTIONS needs the header Access-Control-Request-Method."));
     }
-    screening::screen(call)?;
+    validation::validate(call)?;
     let door = Door(SendWrapper::new(Rc::clone(call)));
     let mut service = S3ServiceBuilder::new(door.clone());
     service.set_auth(door.clone());

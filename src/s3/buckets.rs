@@ -6,12 +6,12 @@ use gossip_cdn_protocol::grant::Right;
 use gossip_cdn_protocol::object::Object;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::buckets::Bucket;
 use s3s::{S3Request, S3Response, dto};
 
 use super::errors::{Failure, failure};
 use super::read::find;
 use super::{Answer, Call, REGION, timestamp};
-use gossip_cdn_service::buckets::Bucket;
 
 /// Most buckets of a page, as in S3.
 const MAX_BUCKETS: usize = 10_000;

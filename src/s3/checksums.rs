@@ -31,11 +31,11 @@ pub(super) type Facts = BTreeMap<String, String>;
 macro_rules! with_checksum {
     ($facts:expr, $name:ident { $($fields:tt)* }) => {{
         let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] =
-            $crate::s3::checksums::Algorithm::ALL.map(|algorithm| $facts.get(algorithm.header()).cloned());
+            $crate::checksums::Algorithm::ALL.map(|algorithm| $facts.get(algorithm.header()).cloned());
         s3s::dto::$name { checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256, $($fields)* }
     }};
 }
-pub(super) use with_checksum;
+pub(crate) use with_checksum;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Algorithm {

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::object::TAG;
 use gossip_cdn_service::Error;
+use gossip_cdn_service::blobs::{Arrived, Blobs};
 use gossip_cdn_service::multipart::{MAX_PARTS, UploadId, upload_error};
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::crypto::{Checksum as _, Md5};
@@ -16,7 +17,6 @@ use super::conditions::{Preconditions, unwritten};
 use super::errors::{Failure, failure};
 use super::write::noted_tag;
 use super::{Answer, Call, layout};
-use gossip_cdn_service::blobs::{Arrived, Blobs};
 
 /// Fewest bytes of a part that is not the last, as in S3.
 const MIN_PART: u64 = 5 << 20;

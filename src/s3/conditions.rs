@@ -1,6 +1,7 @@
 //! The preconditions of reads and writes, evaluated with the entity tags of S3.
 
 use gossip_cdn_service::Error;
+use gossip_cdn_service::blobs::Condition;
 use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome};
 use gossip_cdn_service::read::Found;
 use s3s::dto::Timestamp;
@@ -8,7 +9,6 @@ use s3s::dto::Timestamp;
 use super::errors::Failure;
 use super::read::tag_of;
 use super::{Call, timestamp};
-use gossip_cdn_service::blobs::Condition;
 
 /// Whether a header names that tag. S3 also takes tags without their quotation marks.
 fn names(header: &str, tag: &str) -> bool {

@@ -15,10 +15,10 @@ pub(super) struct Failure(pub(super) S3Error);
 /// A failure with S3's code and a sentence.
 macro_rules! failure {
     ($code:ident, $($sentence:tt)+) => {
-        $crate::s3::errors::Failure(s3s::S3Error::with_message(s3s::S3ErrorCode::$code, format!($($sentence)+)))
+        $crate::errors::Failure(s3s::S3Error::with_message(s3s::S3ErrorCode::$code, format!($($sentence)+)))
     };
 }
-pub(super) use failure;
+pub(crate) use failure;
 
 impl Failure {
     pub(super) fn no_bucket() -> Self {

@@ -5,10 +5,9 @@
 
 use std::ops::Range;
 
+use super::checksums::{Algorithm, Facts};
 use gossip_cdn_service::multipart::MAX_PARTS;
 use gossip_cdn_store::StoredPart;
-
-use super::checksums::{Algorithm, Facts};
 
 const PARTS: &str = "parts";
 /// Longest text of the fact, in bytes. Every node keeps it.

@@ -10,7 +10,7 @@ use s3s::{S3Request, S3Response, dto};
 
 use super::errors::{Failure, failure};
 use super::read::{NO_VERSION, tag};
-use super::{Answer, Call, elsewhere, timestamp};
+use super::{Answer, Call, forward, timestamp};
 
 /// Most entries of a page, as in S3.
 const MAX_PAGE: usize = 1000;
@@ -153,7 +153,7 @@ pub(super) async fn list_multipart_uploads(
 ) -> Answer<dto::ListMultipartUploadsOutput> {
     let dto::ListMultipartUploadsInput { bucket, encoding_type, key_marker, max_uploads, upload_id_marker, .. } = request.input;
     let (listing, after) = (Listing::of(call, &bucket, max_uploads)?, key_marker.unwrap_or_default());
-    let uploads = elsewhere::uploads(call, &bucket, &listing.prefix).await?;
+    let uploads = forward::uploads(call, &bucket, &listing.prefix).await?;
     // A folder is an entry without an id.
     let entries = uploads.iter().map(|(key, id, begun)| match listing.query("").folder_of(key) {
         Some(folder) => ((folder, None), begun),

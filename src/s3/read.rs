@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::object::{HEADERS, TAG};
 use gossip_cdn_protocol::{ContentHash, Payload};
+use gossip_cdn_service::Error;
 use gossip_cdn_service::read::Found;
 use http1::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, dto};
@@ -15,7 +16,6 @@ use super::checksums::{CHECKSUM, Facts, KIND, with_checksum};
 use super::conditions::is_modified;
 use super::errors::{Failure, failure};
 use super::{Answer, Call, layout, list, seconds, timestamp};
-use gossip_cdn_service::Error;
 
 /// S3's name for the one version of an object in a bucket without versioning.
 pub(super) const NO_VERSION: &str = "null";

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::object::{Object, TAG};
 use gossip_cdn_protocol::version::MAX_TEXT;
+use gossip_cdn_service::blobs::Arrived;
 use gossip_cdn_service::{media, objects};
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};
 
@@ -14,7 +15,6 @@ use super::conditions::{Preconditions, unwritten};
 use super::errors::{Failure, failure};
 use super::read::{self, check_name};
 use super::{Answer, Call, timestamp};
-use gossip_cdn_service::blobs::Arrived;
 
 /// Most keys of one `DeleteObjects`, as in S3.
 const MAX_DELETES: usize = 1000;

@@ -2,10 +2,17 @@
 //!
 //! This crate does no I/O and depends on no HTTP framework, so a client can use it without building a node.
 
+pub mod blobs;
+pub mod buckets;
+pub mod events;
 pub mod headers;
 pub mod keys;
 pub mod links;
 pub mod map;
+pub mod members;
+pub mod messages;
 pub mod placement;
 pub mod size;
+pub mod status;
 pub mod time;
+pub mod tokens;

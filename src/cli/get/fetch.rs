@@ -19,8 +19,8 @@ use indicatif::ProgressBar;
 
 use super::WantedBlob;
 use super::part::Pipe;
-use crate::cli::client::{self, Client};
-use crate::cli::fault::CommandFault;
+use crate::client::{self, Client};
+use crate::error::CommandFault;
 
 /// Most attempts in a row that bring no byte.
 const ATTEMPTS: u32 = 5;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use gossip_cdn_protocol::ContentHash;
 
-use crate::cli::fault::CommandFault;
+use crate::error::CommandFault;
 
 /// `NAME.part`.
 #[derive(Debug)]

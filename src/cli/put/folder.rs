@@ -12,11 +12,11 @@ use serde_json::Value;
 use tokio::task::spawn_blocking;
 
 use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
-use crate::cli::Outcome;
-use crate::cli::bucket::{self, KeyRef};
-use crate::cli::client::Client;
-use crate::cli::fault::{CommandFault, Tally};
-use crate::cli::screen::{Screen, entries, printable, text_of};
+use crate::Outcome;
+use crate::bucket::{self, KeyRef};
+use crate::client::Client;
+use crate::error::{CommandFault, Tally};
+use crate::screen::{Screen, entries, printable, text_of};
 use gossip_cdn_schema::keys::escaped;
 
 /// The size and the BLAKE3 of the files that a bucket has already, by their paths in the folder.

@@ -4,7 +4,6 @@ use actix_web::HttpRequest;
 use actix_web::web::Data;
 use gossip_cdn_protocol::grant::Grant;
 use gossip_cdn_server::events::{Next, Source};
-
 use gossip_cdn_service::Service;
 
 /// A source that gives an event only while the reader's grant holds.

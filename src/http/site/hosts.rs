@@ -3,17 +3,19 @@
 //! The scripts of such a bucket run, and can send any request to that name. So no such request reaches an API of the
 //! node.
 
-use crate::http::errors::HttpError;
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_server::content_policy::Stage;
 use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
-
-use crate::http::keys::KeyPath;
-use crate::http::{auth, download, page};
-use gossip_cdn_server::content_policy::Stage;
 use gossip_cdn_service::Service;
+
+use crate::auth;
+use crate::blobs::download;
+use crate::buckets::keys::KeyPath;
+use crate::errors::HttpError;
+use crate::page;
 
 /// A request to the name of a bucket.
 pub struct Site<'request> {

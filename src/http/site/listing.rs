@@ -1,21 +1,21 @@
 //! The list of a folder in HTML. Its links are relative, so it is the same under every path and name of its bucket.
 
 use actix_web::HttpResponse;
-use gossip_cdn_server::page::{Page, Size, Text};
-use gossip_cdn_store::{KeyQuery, ListedObject};
-
-use crate::http::described::written;
-use crate::http::keys::KeyPath;
-use crate::http::page::ASSETS;
+use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::keys::escaped;
+use gossip_cdn_server::page::{Page, Size, Text};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
+use gossip_cdn_store::{KeyQuery, ListedObject};
+
+use crate::buckets::keys::KeyPath;
+use crate::page::ASSETS;
 
 /// Most entries of one page.
 const LIMIT: usize = 1000;
 
 /// The page of a folder's list that follows the key `after`.
-pub(super) fn answer(service: &Service, path: &KeyPath, after: &str) -> Result<HttpResponse, Error> {
+pub(crate) fn answer(service: &Service, path: &KeyPath, after: &str) -> Result<HttpResponse, Error> {
     let page = service.store.objects(path.owner, &path.bucket, KeyQuery { prefix: &path.key, delimiter: "/", after, limit: LIMIT })?;
     let entry = |key: &str, facts: &str| {
         let name = key.strip_prefix(&path.key).unwrap_or(key);

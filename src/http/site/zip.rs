@@ -14,17 +14,17 @@ use actix_web::http::{Method, header};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_schema::keys::{base_name, is_folder};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use rawzip::ZipArchiveWriter;
 use rawzip::time::UtcDateTime;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::http::State;
-use crate::http::disposition::content_disposition;
-use crate::http::keys::KeyPath;
-use gossip_cdn_schema::keys::{base_name, is_folder};
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use crate::State;
+use crate::buckets::keys::KeyPath;
+use crate::syntax::disposition::content_disposition;
 
 /// Most files of one archive.
 const MAX_FILES: usize = 10_000;
@@ -43,7 +43,7 @@ impl Default for Zips {
 }
 
 /// Answers with all files in a folder and below it.
-pub(super) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
+pub(crate) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
     let busy = |_| Error::Busy(10, "This node is sending as many archives as it can at once; try again later.".to_owned());
     let place = Arc::clone(&State::of(request)?.zips.0).try_acquire_owned().map_err(busy)?;
     let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };

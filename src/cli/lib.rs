@@ -1,0 +1,192 @@
+//! The client commands of the command line, such as `put`, `get` and `doctor`.
+//!
+//! They use only the public routes of a node, and do nothing that curl could not do. Results go to standard output;
+//! notes and progress bars go to standard error.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `address`, `client` | how nodes and blobs are named; HTTP to a node |
+//! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists and buckets |
+//! | `network`, `doctor`, `placement`, `scrub` | members, diagnosis, replication settings, checking all payloads |
+//! | `owners`, `tokens` | invitations, expulsions, tokens and shared links |
+//! | `messages` | the message history |
+//! | `screen`, `error` | output, and exit codes |
+
+mod address;
+mod bucket;
+mod client;
+mod doctor;
+mod error;
+mod get;
+mod list;
+mod messages;
+mod network;
+mod owners;
+mod placement;
+mod put;
+mod screen;
+mod scrub;
+mod tokens;
+
+use clap::{Args, Subcommand};
+
+use address::NodeUrl;
+use client::Client;
+use error::{CommandFault, Tally};
+use screen::Screen;
+
+/// The exit code for wrong usage, including a configuration value out of range.
+pub const USAGE: i32 = 2;
+
+/// A command that asks a node for something.
+#[derive(Debug, Subcommand)]
+pub enum ClientCommand {
+    /// Upload files, folders or standard input; prints one link per line
+    #[command(
+        alias = "upload",
+        after_help = "Example: gossip-cdn put photo.jpg holidays/\n         gossip-cdn put holidays/ --to photos/2026\n         \
+                     tar c src | gossip-cdn put - --name src.tar --copies 2"
+    )]
+    Put(put::PutArgs),
+    /// Download blobs, verified; a partial download is resumed
+    #[command(
+        alias = "download",
+        after_help = "Example: gossip-cdn get http://127.0.0.1:7701/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8 -o photo.jpg\n         \
+                            gossip-cdn get 67e55044-10b1-426f-9247-bb680e5fe0c8 -o big.iso --from http://127.0.0.1:7701,http://127.0.0.1:7702"
+    )]
+    Get(get::GetArgs),
+    /// List blobs, except those in buckets
+    #[command(alias = "list", after_help = "Example: gossip-cdn ls --name photo --all")]
+    Ls(list::LsArgs),
+    /// Delete blobs, on every node
+    #[command(alias = "delete", after_help = "Example: gossip-cdn rm 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    Rm(list::RmArgs),
+    /// List, make and remove buckets, and make them public
+    #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
+    Bucket(bucket::BucketArgs),
+    /// List the live versions of a blob and say why the winner won
+    #[command(after_help = "Example: gossip-cdn versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    Versions(list::BlobArgs),
+    /// List the nodes that hold a blob durably
+    #[command(after_help = "Example: gossip-cdn holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    Holders(list::BlobArgs),
+    /// Send a message to all nodes, which keep it in their history for ever; prints the message's id
+    #[command(
+        after_help = "Example: gossip-cdn say 'the release is out' --wait\n         gossip-cdn say - --ordered --type application/json < decision.json"
+    )]
+    Say(messages::SayArgs),
+    /// Read the message history
+    #[command(after_help = "Example: gossip-cdn history --follow")]
+    History(messages::HistoryArgs),
+    /// Move a node from its message history to another one that it met
+    #[command(after_help = "Example: gossip-cdn adopt-history 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    AdoptHistory(messages::AdoptArgs),
+    /// Show the status of a node
+    #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
+    Status(network::StatusArgs),
+    /// List the members of the network, as a node sees them
+    #[command(after_help = "Example: gossip-cdn members --watch")]
+    Members(network::MembersArgs),
+    /// Forget members that are dead or have left and will not come back, on every node
+    #[command(after_help = "Example: gossip-cdn forget 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
+    Forget(network::ForgetArgs),
+    /// Invite nodes or another owner to a closed network; prints the command to run there
+    #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d\n         gossip-cdn invite --owner ada")]
+    Invite(owners::InviteArgs),
+    /// Expel nodes or a guest from a closed network, for good
+    #[command(after_help = "Example: gossip-cdn expel 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
+    Expel(owners::ExpelArgs),
+    /// Back up the key with which you invite and expel
+    #[command(after_help = "Example: gossip-cdn key backup > owner.key")]
+    Key(owners::KeyArgs),
+    /// Make a token for a client of your closed network, and print it
+    #[command(after_help = "Example: gossip-cdn token --may read,write --for 30d --bytes 10G --name laptop")]
+    Token(tokens::TokenArgs),
+    /// List the tokens of your nodes
+    #[command(after_help = "Example: gossip-cdn tokens")]
+    Tokens(tokens::TokensArgs),
+    /// Revoke tokens, on all your nodes
+    #[command(after_help = "Example: gossip-cdn revoke 5f0a9fa17c1c8d6e")]
+    Revoke(tokens::RevokeArgs),
+    /// Print a link that opens a blob without a token, for some time
+    #[command(after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 7d")]
+    Share(tokens::ShareArgs),
+    /// Make a node read and check every payload it has, and fetch damaged ones again
+    #[command(after_help = "Example: gossip-cdn scrub --node http://127.0.0.1:7702")]
+    Scrub(scrub::ScrubArgs),
+    /// Show or change how many nodes keep each blob, and when they take over from one that is gone
+    #[command(after_help = "Example: gossip-cdn settings copies=2 away=30m")]
+    Settings(placement::SettingsArgs),
+    /// Make a node hand its copies to the others, and wait until it may be switched off
+    #[command(after_help = "Example: gossip-cdn drain --node http://127.0.0.1:7702")]
+    Drain(placement::DrainArgs),
+    /// Find out what is wrong with a node, with a remedy for each fault
+    #[command(after_help = "Example: gossip-cdn doctor --node http://127.0.0.1:7702")]
+    Doctor(doctor::DoctorArgs),
+}
+
+/// The node to ask.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Connection")]
+struct Connection {
+    /// Base URL of the node to ask
+    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE", default_value = "http://127.0.0.1:7701")]
+    node: NodeUrl,
+    /// Token for that node: one that `gossip-cdn token` printed, or the content of its admin-token or --write-token file
+    #[arg(long, value_name = "TOKEN", env = "GOSSIP_CDN_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+}
+
+/// Runs a client's command and returns the exit code. Call it in an actix system.
+pub async fn run(command: ClientCommand) -> i32 {
+    let screen = Screen::new();
+    let outcome = match command {
+        ClientCommand::Put(arguments) => put::run(&screen, arguments).await,
+        ClientCommand::Get(arguments) => get::run(&screen, arguments).await,
+        ClientCommand::Ls(arguments) => list::ls(&screen, arguments).await,
+        ClientCommand::Rm(arguments) => list::rm(&screen, arguments).await,
+        ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
+        ClientCommand::Versions(arguments) => list::versions(&screen, arguments).await,
+        ClientCommand::Holders(arguments) => list::holders(&screen, arguments).await,
+        ClientCommand::Say(arguments) => messages::say(&screen, arguments).await,
+        ClientCommand::History(arguments) => messages::history(&screen, arguments).await,
+        ClientCommand::AdoptHistory(arguments) => messages::adopt(&screen, arguments).await,
+        ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
+        ClientCommand::Members(arguments) => network::members(&screen, arguments).await,
+        ClientCommand::Forget(arguments) => network::forget(&screen, arguments).await,
+        ClientCommand::Invite(arguments) => owners::invite(&screen, arguments).await,
+        ClientCommand::Expel(arguments) => owners::expel(&screen, arguments).await,
+        ClientCommand::Key(arguments) => owners::key(&screen, arguments).await,
+        ClientCommand::Settings(arguments) => placement::settings(&screen, arguments).await,
+        ClientCommand::Drain(arguments) => placement::drain(&screen, arguments).await,
+        ClientCommand::Scrub(arguments) => scrub::run(&screen, arguments).await,
+        ClientCommand::Token(arguments) => tokens::issue(&screen, arguments).await,
+        ClientCommand::Tokens(arguments) => tokens::list(&screen, arguments).await,
+        ClientCommand::Revoke(arguments) => tokens::revoke(&screen, arguments).await,
+        ClientCommand::Share(arguments) => tokens::share(&screen, arguments).await,
+        ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
+    };
+    match outcome {
+        Ok(tally) => tally.exit_code(),
+        Err(fault) => {
+            if fault != CommandFault::ReaderGone {
+                screen.note(&fault.to_string());
+            }
+            fault.exit_code()
+        }
+    }
+}
+
+impl Connection {
+    fn client(self) -> Client {
+        Client::new(self.node, self.token)
+    }
+
+    /// A client for a command that needs the admin right.
+    async fn admin(self) -> Client {
+        self.client().with_admin_token().await
+    }
+}
+
+/// The result of a command: the faults that it has already reported, or the one that stopped it.
+type Outcome = Result<Tally, CommandFault>;

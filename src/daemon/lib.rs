@@ -1,0 +1,589 @@
+//! Wiring and lifetime: builds a node, and stops its parts in the right order.
+//!
+//! Besides the HTTP workers, this starts three threads: the store's writer, the driver of the core, and the courier,
+//! which transfers payloads. The writer and the log each start one more.
+//!
+//! A stop takes these steps: event streams end; clients no longer wait for other nodes; the server accepts no new
+//! connections; requests in flight end; commits in flight end; the core tells other nodes that it leaves; the store
+//! closes.
+
+pub mod acme;
+pub mod config;
+mod demo;
+mod open_files;
+mod router;
+mod vault;
+
+use std::future::Future;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use actix_rt::{Arbiter, ArbiterHandle};
+use actix_web::App;
+use actix_web::dev::ServerHandle;
+use actix_web::middleware::from_fn;
+use actix_web::web::{self, Data};
+use futures_util::future::join_all;
+use gossip_cdn_http as http;
+use gossip_cdn_protocol::admission::{Enrolment, OwnerKey};
+use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
+use gossip_cdn_server::admin_token::AdminToken;
+use gossip_cdn_server::certificate::Certificate;
+use gossip_cdn_server::endpoints::Ready;
+use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::guard::{Guards, Hosts, Origins};
+use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_server::{problem, request, serve};
+use gossip_cdn_service::{Audience, Service, Settings, jobs};
+use gossip_cdn_store::{Ailment, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
+use rustls::ServerConfig;
+use rustls::server::{CertificateType, ClientHello};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio_util::task::TaskTracker;
+
+pub use self::demo::{RunningDemo, run_demo};
+use crate::acme::{Renewed, Renewer};
+use crate::config::NodeConfig;
+use gossip_cdn_runtime::driver::{self, Driver, Handle};
+use gossip_cdn_runtime::gossip::{self, PeerContext};
+use gossip_cdn_runtime::peers::lan::{Lan, Segment};
+use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key, public_invitation};
+use gossip_cdn_server::clock::{self, Clock};
+
+/// How long requests in flight may take after a stop was requested.
+const DRAIN: Duration = Duration::from_secs(10);
+
+/// How often a starting node checks whether the network is up.
+const NETWORK: Duration = Duration::from_secs(2);
+
+/// How long commits in flight may take: a few fsyncs of a slow disk.
+const COMMITS: Duration = Duration::from_secs(3);
+
+/// Why a node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The port is taken, or this process may not use it.
+    #[error("{0}; choose another address with --listen")]
+    Listen(std::io::Error),
+    /// One of a demo's ports is taken, or this process may not use it.
+    #[error("{0}; choose other ports with --base-port, 0 for any free ones")]
+    Ports(std::io::Error),
+    /// The data folder cannot be used.
+    #[error(transparent)]
+    Store(#[from] OpenError),
+    /// The data folder was opened, but what is in it cannot be read.
+    #[error("--data: {0}")]
+    Unreadable(StoreFault),
+    /// Heartbeats cannot use the local network.
+    #[error("--lan {0}: {1}; name another group or broadcast address, choose another interface with --listen, or leave --lan out")]
+    Lan(SocketAddrV4, std::io::Error),
+    /// The configuration cannot work.
+    #[error("{0}")]
+    Config(String),
+    /// The bootstrap node does not start.
+    #[error(transparent)]
+    Bootstrap(#[from] gossip_cdn_bootstrap::StartError),
+    /// The operating system refuses something that every node needs.
+    #[error("cannot start: {0}")]
+    System(#[from] std::io::Error),
+}
+
+impl StartError {
+    /// Whether the same start may succeed later without a change by the operator: when the disk has room, or the
+    /// network is up.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Self::Listen(error) => error.kind() == ErrorKind::AddrNotAvailable,
+            Self::Store(error) => matches!(error, OpenError::Io { source, .. } if source.kind() == ErrorKind::StorageFull),
+            Self::Lan(_, error) => error.kind() != ErrorKind::Unsupported,
+            Self::System(_) => true,
+            Self::Bootstrap(fault) => fault.may_pass(),
+            Self::Ports(_) | Self::Unreadable(_) | Self::Config(_) => false,
+        }
+    }
+}
+
+/// Why a running node ended by itself.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// It did not start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// Its driver or the store's writer ended. After a restart the node continues from what is on disk.
+    #[error("{0}; the node has stopped, but no acknowledged write is lost: repair the disk and start the node again")]
+    Store(#[from] StoreFault),
+    /// The bootstrap node's server ended.
+    #[error("the bootstrap node's server has failed; start it again")]
+    Bootstrap,
+}
+
+/// A node that runs.
+#[derive(Debug)]
+pub struct RunningNode {
+    /// Its id.
+    pub id: NodeId,
+    /// Where it listens.
+    pub address: SocketAddr,
+    server: ServerHandle,
+    streams: Streams,
+    driver: Handle,
+    ended: oneshot::Receiver<()>,
+    tasks: TaskTracker,
+    arbiters: [Arbiter; 2],
+    store: Store,
+    writer: RunningWriter,
+}
+
+/// The store's writer on its thread.
+#[derive(Debug)]
+struct RunningWriter {
+    thread: std::thread::JoinHandle<()>,
+    ended: oneshot::Receiver<Result<(), StoreFault>>,
+}
+
+/// Whether the driver or the store's writer has ended, even by a panic. Then the node cannot serve.
+#[derive(Debug, Clone, Default)]
+struct Health(Arc<AtomicBool>);
+
+impl Health {
+    fn check(&self, ailment: Option<Ailment>) -> Result<(), String> {
+        if self.0.load(Ordering::Relaxed) {
+            return Err("The store of this node has failed; see its log.".into());
+        }
+        let ailing = |Ailment { why, .. }| {
+            format!("The store cannot be written: {why}. Reads still work; the node retries until writes work again, without a restart.")
+        };
+        ailment.map_or(Ok(()), |ailment| Err(ailing(ailment)))
+    }
+
+    /// A guard for a part that the node cannot do without. The part drops it when it ends.
+    fn vital(&self) -> Vital {
+        Vital(self.clone())
+    }
+}
+
+/// Marks the node's [`Health`] as failed when it is dropped.
+#[derive(Debug)]
+struct Vital(Health);
+
+impl Drop for Vital {
+    fn drop(&mut self) {
+        self.0.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl RunningNode {
+    /// Resolves when the driver or the store's writer has ended. A disk fault alone does not end them. Call this once.
+    pub async fn failed(&mut self) -> StoreFault {
+        let fault = tokio::select! {
+            _ = &mut self.ended => None,
+            ended = &mut self.writer.ended => ended.ok().and_then(Result::err),
+        };
+        fault.unwrap_or_else(|| StoreFault("the driver or the store's writer has ended".to_owned()))
+    }
+
+    /// Stops the node: connections, commits, farewells, the store, in this order.
+    pub async fn stop(self) {
+        self.streams.end();
+        // After this, the server only waits for bytes in flight. If the driver has ended, no client waits for it.
+        self.driver.conclude().await.ok();
+        self.server.stop(true).await;
+        self.tasks.close();
+        drop(tokio::time::timeout(COMMITS, self.tasks.wait()).await);
+        if self.driver.leave().await.is_ok() {
+            // The store closes next, however the driver ended.
+            drop(self.ended.await);
+        }
+        drop(tokio::time::timeout(COMMITS, self.tasks.wait()).await);
+        self.store.close();
+        let joined = spawn_blocking(move || self.writer.thread.join());
+        if !matches!(joined.await, Ok(Ok(()))) {
+            tracing::error!("the store's writer did not end cleanly");
+        }
+        for arbiter in self.arbiters {
+            arbiter.stop();
+        }
+    }
+}
+
+/// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` when the node serves.
+pub async fn run_node(config: NodeConfig, announce: impl FnOnce(&RunningNode)) -> Result<(), RunError> {
+    let mut shutdown = std::pin::pin!(gossip_cdn_server::signals::shutdown().map_err(StartError::System)?);
+    // The start may wait for the network, so a signal can interrupt it.
+    let mut node = tokio::select! {
+        node = start(config) => node?,
+        () = &mut shutdown => return Ok(()),
+    };
+    announce(&node);
+    let fault = tokio::select! {
+        () = &mut shutdown => None,
+        fault = node.failed() => Some(fault),
+    };
+    node.stop().await;
+    fault.map_or(Ok(()), |fault| Err(fault.into()))
+}
+
+/// Runs a bootstrap node until SIGINT or SIGTERM, or until its server fails. Calls `announce` when it serves.
+pub async fn run_bootstrap(config: gossip_cdn_bootstrap::Config, announce: impl FnOnce(SocketAddr)) -> Result<(), RunError> {
+    let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
+    let mut running = gossip_cdn_bootstrap::start(config).await.map_err(StartError::Bootstrap)?;
+    announce(running.address);
+    tokio::select! {
+        () = shutdown => running.stop().await,
+        () = running.failed() => return Err(RunError::Bootstrap),
+    }
+    Ok(())
+}
+
+/// Starts a node. It serves when this returns.
+pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
+    let open_files = open_files::raise();
+    let certificate = config.certificate.clone().map(|(chain, key)| Certificate::open(chain, key)).transpose();
+    let certificate = certificate.map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
+    let listener = serve::listen(config.listen).map_err(StartError::Listen)?;
+    let address = listener.local_addr()?;
+    let advertised = advertised(&config, address).await?;
+    // Open the network before the data folder, so that a failed start leaves the folder unchanged.
+    let lan = config.lan.map(|lan| open_lan(lan, address, &advertised)).transpose()?;
+    let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
+    let (store, writer) = open(&config, dir.clone()).await?;
+    check_papers(&config, &store.identity())?;
+    if config.audience == Audience::Private && store.identity().papers.is_none() {
+        return Err(StartError::Config(
+            "--private hides nothing in an open network, which anybody can join: add --closed or --join".into(),
+        ));
+    }
+    if let Some(exposure) = config.exposure(store.identity().papers.is_some()) {
+        tracing::warn!(%address, "{exposure}");
+    }
+    let health = Health::default();
+    let writer = spawn_writer(move || writer.run(), health.vital())?;
+    let id = store.identity().id;
+    let (handle, inbox) = driver::channel(store.clone());
+    let (transfers, courier) = Transfers::new(store.clone(), config.cluster.clone());
+    let arbiters = [Arbiter::new(), Arbiter::new()];
+    vault::attach(config.vault.as_ref(), &store, &arbiters[0].handle()).await?;
+    spawn_on(&arbiters[0].handle(), move || courier.run());
+    let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
+    spawn_on(&arbiters[0].handle(), move || scrubber.run());
+    let swept = store.clone();
+    spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(swept, wall));
+    let core = node::Config {
+        bootstraps: if config.bootstrap_unsaid && store.identity().papers.is_some() { vec![] } else { config.bootstrap.clone() },
+        cluster: config.cluster.clone(),
+        address: advertised.clone(),
+        heartbeats: lan.is_some(),
+        placement: config.placement.clone(),
+        found: config.found,
+        standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
+        voters: config.voters,
+        papers: store.identity().credentials(),
+    };
+    let read = store.clone();
+    let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
+    let tasks = TaskTracker::new();
+    let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
+    let settings = config.http_settings(&advertised, store.identity().papers.is_some(), admin_token(&dir, address)?);
+    let (server, streams) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
+    if let Some(renewer) = renewer {
+        spawn_on(&arbiters[0].handle(), move || renewer.run());
+    }
+    tracing::info!(node = %id, %address, %advertised, open_files, "serving");
+    Ok(RunningNode { id, address, server, streams, driver: handle, ended, tasks, arbiters, store, writer })
+}
+
+/// Makes this start's admin token. A node whose disk is full starts without the file, because it can still serve reads.
+fn admin_token(dir: &Path, address: SocketAddr) -> std::io::Result<AdminToken> {
+    let token = AdminToken::new(dir, address)?;
+    match token.write() {
+        Ok(()) => tracing::info!(file = %token.file().display(), "wrote the admin token"),
+        Err(error) => {
+            tracing::warn!(file = %token.file().display(), "cannot write the admin token: {error}; fix the disk and restart the node")
+        }
+    }
+    Ok(token)
+}
+
+fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> Result<Lan, StartError> {
+    let no_ipv4 = || std::io::Error::new(ErrorKind::Unsupported, "this node listens on an IPv6 address, but heartbeats need IPv4");
+    let segment = Segment::of(address, listening, advertised).ok_or_else(no_ipv4);
+    segment.and_then(Lan::open).map_err(|error| StartError::Lan(address, error))
+}
+
+async fn open(config: &NodeConfig, dir: PathBuf) -> Result<(Store, Writer), StartError> {
+    if !dir.exists() {
+        // An unmounted disk looks the same.
+        tracing::info!(dir = %dir.display(), "there was no data folder: this is a new node");
+    }
+    let options = Options {
+        cluster: config.cluster.clone(),
+        cache_bytes: config.cache_bytes,
+        reserve: config.reserve,
+        space: config.space,
+        fresh_key: clock::entropy()?,
+        new_key: config.new_key,
+        entry: entry(config, Store::is_new(&dir)).await?,
+    };
+    let opening = spawn_blocking(move || Store::open(&dir, options));
+    Ok(opening.await.map_err(std::io::Error::other)??)
+}
+
+/// How the node comes into a closed network, if at all. Only a new node takes a public invitation, so a bootstrap node
+/// cannot move a node with data into another network.
+async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
+    if config.closed {
+        return Ok(Some(Enrolment::Found(OwnerKey::of_founder(clock::entropy()?))));
+    }
+    if config.join.is_some() || !is_new {
+        return Ok(config.invitation().cloned().map(Enrolment::Invited));
+    }
+    let answers = join_all(config.bootstrap.iter().map(|address| public_invitation(address))).await;
+    let best = answers.into_iter().flatten().min_by_key(Result::is_err);
+    Ok(best.transpose().map_err(StartError::Config)?.map(Enrolment::Invited))
+}
+
+/// Refuses an invitation that cannot be read, unless the node has joined already, and warns if the node needs a new one.
+fn check_papers(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
+    let Some(papers) = &identity.papers else {
+        return config.join.clone().transpose().map(|_| ()).map_err(|fault| StartError::Config(fault.to_string()));
+    };
+    if !papers.admission.admits(papers.network, PublicKey(identity.public)) {
+        tracing::warn!("this node has a new key, and its closed network does not know it: start it once with a new invitation (--join)");
+    }
+    Ok(())
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the place that makes threads")]
+fn spawn_writer(run: impl FnOnce() -> Result<(), StoreFault> + Send + 'static, vital: Vital) -> std::io::Result<RunningWriter> {
+    let (end, ended) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("store-writer".into()).spawn(move || {
+        // Dropped before the result is sent, and also after a panic.
+        let vital = vital;
+        let result = run();
+        if let Err(fault) = &result {
+            tracing::error!("the store's writer has ended: {fault}");
+        }
+        drop(vital);
+        // The receiver may be gone, because the node is stopping.
+        drop(end.send(result));
+    })?;
+    Ok(RunningWriter { thread, ended })
+}
+
+/// Runs a future that is not `Send` on an arbiter's thread.
+fn spawn_on<F: Future<Output = ()> + 'static>(arbiter: &ArbiterHandle, make: impl FnOnce() -> F + Send + 'static) {
+    let spawned = arbiter.spawn_fn(move || drop(actix_rt::spawn(make())));
+    debug_assert!(spawned, "an arbiter that was just made takes work");
+}
+
+/// Builds and runs a driver on an arbiter's thread. Returns when it is built. The receiver resolves when it has ended.
+async fn run_driver(
+    arbiter: &ArbiterHandle,
+    build: impl FnOnce() -> Result<Driver, StoreFault> + Send + 'static,
+    vital: Vital,
+) -> Result<oneshot::Receiver<()>, StartError> {
+    let (ready, is_ready) = oneshot::channel();
+    let (end, ended) = oneshot::channel();
+    spawn_on(arbiter, move || async move {
+        let driver = match build() {
+            Ok(driver) => driver,
+            Err(fault) => return drop(ready.send(Err(fault))),
+        };
+        // The receiver is gone only if the start was given up.
+        drop(ready.send(Ok(())));
+        driver.run().await;
+        drop(vital);
+        // The receiver may be gone, because the node is stopping.
+        end.send(()).ok();
+    });
+    if let Ok(Err(fault)) = is_ready.await { Err(StartError::Unreadable(fault)) } else { Ok(ended) }
+}
+
+/// The driver of a new core that reads from `store`.
+fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<Lan>, inbox: driver::Inbox) -> Result<Driver, StoreFault> {
+    let (clock, read) = (Clock::new(), store.clone());
+    let build = move || {
+        let identity = read.identity();
+        let identity = node::Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
+        let (members, contacts) = (read.members()?, read.contacts()?);
+        let seed = clock::entropy().map_err(|error| StoreFault(error.to_string()))?;
+        let core = node::Config { papers: read.identity().credentials(), ..core.clone() };
+        Node::new(core, identity, members, contacts, read.clone(), seed, clock.now())
+    };
+    let lan = lan.map(Lan::start).transpose().map_err(|error| StoreFault(format!("cannot use the local network: {error}")))?;
+    let peers = Peers::new(&own_key(&store));
+    Driver::new(inbox, Box::new(build), clock, store, peers, transfers, lan)
+}
+
+fn serve(
+    config: &NodeConfig,
+    (listener, certificate, renewed): (TcpListener, Option<Certificate>, Option<Renewed>),
+    settings: Settings,
+    (store, scrub): (&Store, Scrub),
+    driver: &Handle,
+    tasks: &TaskTracker,
+    health: Health,
+) -> Result<(ServerHandle, Streams), StartError> {
+    let spawning = tasks.clone();
+    let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
+    let advertised = settings.address.clone();
+    let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
+    let state = Data::new(http::State::new(scrub));
+    let peers = Data::new(PeerContext::new(store.clone(), driver.clone(), config.cluster.clone(), Arc::clone(&state.strangers), tasks));
+    let streams = state.streams.clone();
+    let public_host = config.public_url.as_deref().and_then(host_of);
+    let certified_host = config.acme.as_ref().map(|acme| acme.name.clone());
+    let hosts = Hosts::new(config.hosts.iter().cloned().chain(host_of(&advertised)).chain(public_host).chain(certified_host));
+    let origins = Origins::new(config.allow_origin.iter().chain(&config.public_url).cloned());
+    let guards = Data::new(Guards { hosts, origins });
+    let watched = store.clone();
+    let ready = Ready::new(move || health.check(watched.ailment()));
+    let tls = tls(own_key(store).server(), Data::clone(&peers), certificate, renewed);
+    let app = move || {
+        let peers = Data::clone(&peers);
+        App::new()
+            .configure(problem::configure)
+            // Each server thread makes its own, because only that thread may use it.
+            .app_data(Data::new(service()))
+            .app_data(Data::new(ready.clone()))
+            .app_data(guards.clone())
+            .app_data(state.clone())
+            .configure(|config| gossip::configure(config, peers))
+            .configure(http::configure)
+            .default_service(web::to(problem::not_found))
+            .wrap(from_fn(router::route))
+            .wrap(from_fn(request::observe))
+    };
+    let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls) };
+    let on_connect = http::on_connect(config.patience.idle);
+    let server = serve::serve(listener, settings, app, move |connection, data| {
+        on_connect(connection, data);
+        gossip::on_connect(connection, data);
+    })?;
+    let handle = server.handle();
+    actix_rt::spawn(server);
+    Ok((handle, streams))
+}
+
+/// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes offer
+/// to take a key in place of a certificate.
+fn tls(for_nodes: ServerConfig, peers: Data<PeerContext>, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
+    let for_nodes = Arc::new(for_nodes);
+    Arc::new(move |hello: &ClientHello<'_>, from| {
+        let is_node = hello.server_cert_types().is_some_and(|types| types.contains(&CertificateType::RawPublicKey));
+        let for_client = || certificate.as_ref().map(Certificate::config).or_else(|| renewed.as_ref()?.config(hello));
+        (!is_node).then(for_client).flatten().or_else(|| peers.shakes_hands(from).then(|| Arc::clone(&for_nodes)))
+    })
+}
+
+/// The wall clock, for times that people see.
+fn wall() -> gossip_cdn_protocol::WallTime {
+    Clock::new().now().wall
+}
+
+/// The base URL under which other nodes reach this one. If the network has to show it, waits for the network: names may
+/// not resolve yet after a power cut.
+async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String, StartError> {
+    if let Some(advertise) = &config.advertise {
+        return Ok(advertise.trim_end_matches('/').to_owned());
+    }
+    if !listening.ip().is_unspecified() {
+        return Ok(format!("http://{listening}"));
+    }
+    // Connecting a datagram socket sends nothing, but makes the system choose the local address for that destination.
+    let is_closed = config.closed || config.join.is_some();
+    let bootstraps = config.bootstrap.iter().filter(|_| !(config.bootstrap_unsaid && is_closed));
+    let known =
+        bootstraps.chain(config.invitation().into_iter().flat_map(|invitation| &invitation.entrances).map(|entrance| &entrance.address));
+    let known = known.map(|url| url.split_once("://").map_or(url.as_str(), |(_, authority)| authority).to_owned());
+    let others: Vec<String> = known.chain(config.lan.map(|lan| lan.to_string())).collect();
+    if others.is_empty() {
+        return Err(StartError::Config(format!(
+            "--listen {listening} means every address of this machine, and neither a bootstrap node nor --lan shows which one other \
+             nodes reach: set it with --advertise"
+        )));
+    }
+    let mut is_told = false;
+    loop {
+        let asked = others.clone();
+        // The system's name lookup can block.
+        let found = spawn_blocking(move || asked.iter().find_map(|authority| towards(authority, listening.is_ipv4()))).await;
+        if let Some(ip) = found.map_err(std::io::Error::other)? {
+            let address = SocketAddr::new(ip, listening.port());
+            tracing::info!(%address, "listening on all addresses, advertising the one towards the bootstrap node or the local network");
+            return Ok(format!("http://{address}"));
+        }
+        if !is_told {
+            tracing::warn!(
+                "no route to {} yet, which shows the address that others reach; waiting for it (--advertise sets the address)",
+                others.join(" or ")
+            );
+            is_told = true;
+        }
+        tokio::time::sleep(NETWORK).await;
+    }
+}
+
+/// The address of this machine that leads to `authority`, whose port is 80 unless it names another.
+fn towards(authority: &str, is_ipv4: bool) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if is_ipv4 { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(authority).or_else(|_| socket.connect(format!("{authority}:80"))).ok()?;
+    socket.local_addr().ok().map(|address| address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn ready(node: &RunningNode) -> u16 {
+        let url = format!("http://{}/readyz", node.address);
+        awc::Client::new().get(url).send().await.unwrap().status().as_u16()
+    }
+
+    async fn node(dir: &Path) -> RunningNode {
+        let listen = SocketAddr::from(([127, 0, 0, 1], 0));
+        let config = NodeConfig { listen, data: Some(dir.to_owned()), bootstrap: vec![], workers: Some(1), ..NodeConfig::default() };
+        start(config).await.unwrap()
+    }
+
+    #[actix_web::test]
+    async fn a_writer_that_ends_is_noticed_without_a_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = node(dir.path()).await;
+        assert_eq!(ready(&node).await, 200);
+        node.store.close();
+        let fault = tokio::time::timeout(Duration::from_secs(30), node.failed()).await.unwrap();
+        assert!(fault.0.contains("writer"), "{fault}");
+        assert_eq!(ready(&node).await, 503);
+        node.stop().await;
+    }
+
+    #[actix_web::test]
+    async fn a_driver_that_ends_is_noticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = node(dir.path()).await;
+        node.driver.leave().await.unwrap();
+        let fault = tokio::time::timeout(Duration::from_secs(30), node.failed()).await.unwrap();
+        assert!(fault.0.contains("driver"), "{fault}");
+        assert_eq!(ready(&node).await, 503);
+        node.stop().await;
+    }
+
+    #[actix_web::test]
+    async fn a_fault_of_the_writer_is_told_and_a_panic_is_noticed() {
+        let health = Health::default();
+        let writer = spawn_writer(|| Err(StoreFault("the disk is on fire".into())), health.vital()).unwrap();
+        assert_eq!(writer.ended.await.unwrap(), Err(StoreFault("the disk is on fire".into())));
+        assert!(health.check(None).is_err());
+        let health = Health::default();
+        let writer = spawn_writer(|| panic!("as a test of panics"), health.vital()).unwrap();
+        assert!(writer.ended.await.is_err());
+        assert!(writer.thread.join().is_err());
+        assert!(health.check(None).is_err());
+    }
+}

@@ -1,0 +1,25 @@
+//! Which door a request takes: the site of a bucket, the S3 API, or the routes.
+
+use actix_web::body::BoxBody;
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::middleware::Next;
+use actix_web::web::Data;
+use gossip_cdn_http as http;
+use gossip_cdn_s3 as s3;
+use gossip_cdn_server::guard::Guards;
+
+/// Middleware. Sites come first, because no request to the name of a bucket may reach an API.
+pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+    // The boxes keep the future of all other requests small.
+    if let Some(site) = http::Site::of(request.request()) {
+        let answer = Box::pin(site.serve()).await;
+        return Ok(request.into_response(answer));
+    }
+    if s3::is_s3(request.request()) {
+        return Box::pin(s3::serve(request)).await;
+    }
+    if let Err(problem) = guards.check(request.head()) {
+        return Ok(request.error_response(problem));
+    }
+    http::admit(request, next).await
+}

@@ -1,0 +1,12 @@
+//! The routes for operators: status, metrics and events; members, invitations and tokens; placement and the scrub.
+
+pub(crate) mod admin_token;
+pub(crate) mod events;
+pub(crate) mod invitations;
+pub(crate) mod members;
+pub(crate) mod metrics;
+pub(crate) mod network;
+pub(crate) mod placement;
+pub(crate) mod scrub;
+pub(crate) mod status;
+pub(crate) mod tokens;

@@ -1,0 +1,172 @@
+//! Closed networks: inviting and expelling nodes and guests. Only a node that has its owner's key can do that.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix_web::web::{Data, Path, Query};
+use actix_web::{HttpResponse, post};
+use gossip_cdn_protocol::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
+use gossip_cdn_protocol::owner::{self, Guest, MAX_NAME, OwnerId};
+use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
+use gossip_cdn_schema::members::{InvitationShown, KeyBackup};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::clock;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use serde::Deserialize;
+
+use crate::auth::MayAdmin;
+use crate::errors::HttpError;
+use crate::errors::{self};
+
+/// How long an invitation lasts if the request does not say.
+const USUAL: Duration = Duration::from_secs(24 * 3600);
+/// The longest time for which one can be made.
+const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// What an invitation is for.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct InvitationQuery {
+    /// How many nodes may join with it; 1 by default.
+    nodes: Option<u32>,
+    /// For how many seconds it can be used; a day by default.
+    seconds: Option<u64>,
+    /// Invites another owner under this name. Its first node joins with the invitation, and invites the others.
+    owner: Option<String>,
+    /// Whether that owner's nodes may vote on messages; false by default.
+    #[serde(default)]
+    vote: bool,
+}
+
+/// Makes an invitation to this closed network.
+#[utoipa::path(tag = "node", params(InvitationQuery), responses(
+    (status = 201, description = "The invitation", body = InvitationShown),
+    (status = 400, description = "No node, or a time beyond ten years", content_type = "application/problem+json"),
+    (status = 403, description = "The token lacks the admin right", content_type = "application/problem+json"),
+    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
+#[post("/invitations")]
+pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let (nodes, span) = (query.nodes.unwrap_or(1), query.seconds.map_or(USUAL, Duration::from_secs));
+    if nodes == 0 || span.is_zero() || span > LONGEST {
+        return Err(Error::Invalid("bad-invitation", "nodes must be at least 1, and seconds 1 to ten years.".to_owned()).into());
+    }
+    let (key, members) = (owner_key(&service)?, members(&service).await?);
+    let now = (service.wall)();
+    let until = WallTime(now.0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)));
+    let seed = clock::entropy().map_err(Error::internal)?;
+    // A newcomer believes the first list of members that it gets, so it must get it from a node that it will trust.
+    let is_trusted = |member: &&Member| members.first().is_some_and(|me| [me.owner(), OwnerId::FOUNDER].contains(&member.owner()));
+    let entrances = entrances(members.iter().filter(is_trusted));
+    let invitation = match &query.owner {
+        None if !query.vote => key.invite(seed, until, nodes, entrances),
+        Some(name) if nodes == 1 => {
+            let invited = key.invite_guest(seed, until, new_guest(name, query.vote, &members)?, entrances);
+            invited.ok_or(Error::OtherOwner("Only the founder invites other owners."))?
+        }
+        None | Some(_) => {
+            return Err(Error::Invalid("bad-invitation", "vote requires owner, and nodes cannot be combined with owner.".to_owned()).into());
+        }
+    };
+    let shown = InvitationShown { invitation: invitation.to_string(), nodes, until: rfc3339(until) };
+    Ok(HttpResponse::Created().insert_header(("Cache-Control", "no-store")).json(shown))
+}
+
+/// Expels a member from this closed network, for good.
+///
+/// No other node listens to it any more. It keeps the copies that it has.
+#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
+    (status = 204, description = "Expelled, or expelled already"),
+    (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
+    (status = 409, description = "This node does not have its owner's key, or is the member itself", content_type = "application/problem+json")))]
+#[post("/members/{id}/expel")]
+pub(crate) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let id: NodeId = id.parse()?;
+    let (key, members) = (owner_key(&service)?, members(&service).await?);
+    let member = members.iter().find(|member| member.id == id).ok_or_else(|| errors::unknown_member(id))?;
+    put_out(&service, &key, member, Scope::Node).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Expels a guest with all its nodes, for good.
+///
+/// Its blobs stay, and the founder's nodes can delete them from now on.
+#[utoipa::path(tag = "node", params(("name" = String, Path, description = "The guest's name")), responses(
+    (status = 204, description = "Expelled, or expelled already"),
+    (status = 400, description = "This node knows no guest of that name", content_type = "application/problem+json"),
+    (status = 403, description = "This node does not belong to the founder", content_type = "application/problem+json"),
+    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
+#[post("/owners/{name}/expel")]
+pub(crate) async fn expel_owner(_may: MayAdmin, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let (key, members) = (owner_key(&service)?, members(&service).await?);
+    // Two invitations for one name make two guests.
+    let guests: BTreeMap<_, _> = members.iter().filter(|member| is_of(member, &name)).map(|member| (member.owner(), member)).collect();
+    if guests.is_empty() {
+        return Err(
+            Error::Invalid("unknown-owner", "No guest has that name: `gossip-cdn members` lists nodes and owners.".to_owned()).into()
+        );
+    }
+    for member in guests.values() {
+        put_out(&service, &key, member, Scope::Owner).await?;
+    }
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Shows the key of this node's owner, to be kept in a safe place.
+#[utoipa::path(tag = "node", responses(
+    (status = 200, description = "The key", body = KeyBackup),
+    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
+#[post("/key/backup")]
+pub(crate) async fn back_up(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
+    let key = owner_key(&service)?.backup(entrances(members(&service).await?.iter())).to_string();
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(KeyBackup { key }))
+}
+
+async fn put_out(service: &Service, key: &OwnerKey, member: &Member, scope: Scope) -> Result<Member, Error> {
+    service.driver.expel(member.id, key.expel(member, scope)).await?.map_err(|error| errors::of_removal(error, member.id))
+}
+
+/// A guest of that name, with a number that no owner has.
+fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, HttpError> {
+    let bad = |detail: String| Err(Error::Invalid("bad-owner", detail).into());
+    if !owner::is_name(name) {
+        return bad(format!(
+            "The name of a guest has up to {MAX_NAME} lowercase letters, digits and hyphens, a letter first, and is not founder."
+        ));
+    }
+    if members.iter().any(|member| is_of(member, name) && !member.is_expelled()) {
+        return bad(format!("{name} is in the network already, and invites more nodes at its own first node."));
+    }
+    loop {
+        let [a, b, c, d, ..]: [u8; 32] = clock::entropy().map_err(Error::internal)?;
+        let id = OwnerId(u32::from_be_bytes([a, b, c, d]));
+        if members.iter().all(|member| member.owner() != id) {
+            return Ok(Guest { id, name: name.to_owned(), votes });
+        }
+    }
+}
+
+fn is_of(member: &Member, guest: &str) -> bool {
+    member.charter().is_some_and(|charter| charter.guest.name == guest)
+}
+
+fn owner_key(service: &Service) -> Result<OwnerKey, Error> {
+    let why = "Only a node that holds its owner's key can do that: the one that was started with --closed, a guest's first node, or one \
+               that joined with the output of `gossip-cdn key backup`. An open network needs no invitations.";
+    service.store.identity().papers.and_then(|papers| papers.owner_key()).ok_or_else(|| Error::Conflict("no-owner-key", why.to_owned()))
+}
+
+/// All members, this node first.
+async fn members(service: &Service) -> Result<Vec<Member>, Error> {
+    Ok(service.driver.members().await?.into_iter().map(|view| view.member).collect())
+}
+
+/// Where a new node finds the first of these members.
+fn entrances<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<Entrance> {
+    members
+        .filter(|member| member.state == MemberState::Alive)
+        .take(MAX_ENTRANCES)
+        .map(|member| Entrance::new(member.id, member.address.clone()))
+        .collect()
+}

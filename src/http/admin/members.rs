@@ -1,0 +1,92 @@
+//! The members that this node knows: listing them, introducing one, and forgetting one that will not come back.
+
+use std::time::Duration;
+
+use actix_web::http::header;
+use actix_web::web::{Data, Json, Path};
+use actix_web::{HttpResponse, delete, get, post};
+use gossip_cdn_protocol::io::{CallFault, MemberView};
+use gossip_cdn_protocol::member::is_base_url;
+use gossip_cdn_protocol::{NodeId, WallTime, admission};
+use gossip_cdn_schema::members::{Introduction, MemberShown, Members};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+
+use crate::admin::network::before;
+use crate::auth::MayAdmin;
+use crate::errors::HttpError;
+use crate::errors::{self};
+
+/// Lists the members this node knows, itself included.
+#[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
+#[get("/members")]
+pub(crate) async fn members(service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let now = (service.wall)();
+    let members = service.driver.members().await?;
+    let overbooked = admission::overbooked(members.iter().map(|view| &view.member));
+    let members = members.iter().map(|view| MemberShown { overbooked: overbooked.contains(&view.member.id), ..shown(view, now) }).collect();
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(Members { members }))
+}
+
+/// Introduces this node to another one.
+#[utoipa::path(tag = "node", request_body = Introduction, responses(
+    (status = 200, description = "The node answered and is a member", body = MemberShown),
+    (status = 202, description = "The node does not answer yet; this node tries again"),
+    (status = 400, description = "Not a base URL, or the server there is not a node", content_type = "application/problem+json"),
+    (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json")))]
+#[post("/members")]
+pub(crate) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let given = introduction.into_inner().address;
+    let address = given.strip_suffix('/').unwrap_or(&given).to_owned();
+    if !is_base_url(&address) {
+        let detail = "address must be a base URL: http:// or https://, host and port, such as http://127.0.0.1:7702.";
+        return Err(Error::Invalid("bad-address", detail.to_owned()).into());
+    }
+    match service.driver.introduce(address.clone()).await? {
+        Ok(member) => {
+            let view = MemberView { member, is_self: false, last_heard: Some(Duration::ZERO) };
+            Ok(HttpResponse::Ok().json(shown(&view, (service.wall)())))
+        }
+        Err(CallFault::Unreachable | CallFault::AnotherNode(_) | CallFault::Busy) => {
+            Ok(HttpResponse::Accepted().insert_header((header::RETRY_AFTER, "5")).json(serde_json::json!({ "address": address })))
+        }
+        Err(CallFault::Refused(why)) => Err(Error::Conflict("other-cluster", format!("The node cannot be introduced: {why}.")).into()),
+        Err(CallFault::Malformed(why)) => {
+            let problem = errors::problem(&Error::Invalid("no-node", format!("The server at {address} is not a Gossip CDN node.")));
+            Err(HttpError(problem.private(why)))
+        }
+    }
+}
+
+/// Forgets a member that is dead or has left.
+///
+/// No node contacts it any more, until it comes back by itself.
+#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
+    (status = 204, description = "Forgotten, or forgotten already"),
+    (status = 400, description = "Not a node id", content_type = "application/problem+json"),
+    (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
+    (status = 409, description = "The member is alive or suspect, or is this node", content_type = "application/problem+json")))]
+#[delete("/members/{id}")]
+pub(crate) async fn forget(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let id = id.parse::<NodeId>()?;
+    let forgotten = service.driver.forget(id).await?;
+    forgotten.map_err(|error| errors::of_removal(error, id))?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+fn shown(view: &MemberView, now: WallTime) -> MemberShown {
+    let MemberView { member, is_self, last_heard } = view;
+    let ago = if *is_self { Some(Duration::ZERO) } else { *last_heard };
+    MemberShown {
+        id: member.id.to_string(),
+        address: member.address.clone(),
+        owner: member.owner_name().map(str::to_owned),
+        owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
+        overbooked: false,
+        state: member.shown_state(),
+        incarnation: member.incarnation,
+        last_seen: ago.map(|ago| rfc3339(before(now, ago))),
+        is_self: *is_self,
+    }
+}

@@ -1,0 +1,58 @@
+//! The network as this node sees it, in the form of the bootstrap node's map: the members with their reports, and the
+//! exchanges with this node.
+
+use actix_web::web::Data;
+use actix_web::{HttpResponse, get};
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::io::{self, Status};
+use gossip_cdn_runtime::peers::reports::Said;
+use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView, Report};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_service::Service;
+use tokio::time::Instant;
+
+use crate::State;
+use crate::errors::HttpError;
+
+/// Shows the members with their reports.
+///
+/// The node asks living members for their `/status`: at most 32 in two seconds, those asked longest ago first.
+/// `reported` tells when each one answered.
+#[utoipa::path(tag = "node", responses((status = 200, description = "The members, and who exchanged with this node in the last minute", body = Map)))]
+#[get("/network")]
+pub(crate) async fn network(service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    let members = service.driver.members().await?;
+    let mut said = state.reports.survey(service.store.identity().id, &service.peers, &members).await;
+    let status = service.driver.status().await?;
+    said.insert(status.id, (own(&service, &status), Instant::now()));
+    let now = (service.wall)();
+    let nodes = members.iter().map(|member| shown(member, said.get(&member.member.id), now)).collect();
+    let exchanges = service.driver.exchanged().into_iter().map(|(from, to, at)| Exchange::new(from, to, before(now, at.elapsed())));
+    let map = Map { nodes, exchanges: exchanges.collect() };
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(map))
+}
+
+fn own(service: &Service, status: &Status) -> Report {
+    Report {
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        blobs: Some(service.store.usage().live_blobs),
+        records: Some(status.root.count),
+        payload_bytes: Some(status.payload_bytes),
+        wanted: Some(status.wanted as u64),
+        messages: Some(status.history.delivered),
+        history: status.history.founding.map(|founding| founding.id),
+        root: Some(status.root.to_string()),
+        reported: None,
+    }
+}
+
+fn shown(view: &io::MemberView, said: Option<&Said>, now: WallTime) -> NodeView {
+    let member = MemberView::new(&view.member, view.last_heard.map(|ago| before(now, ago)));
+    let report = said.map(|(report, at)| Report { reported: Some(rfc3339(before(now, at.elapsed()))), ..report.clone() });
+    NodeView { member, is_self: view.is_self, report: report.unwrap_or_default() }
+}
+
+/// The time that lies `ago` before `now`.
+pub(crate) fn before(now: WallTime, ago: std::time::Duration) -> WallTime {
+    WallTime(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
+}

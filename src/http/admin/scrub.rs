@@ -1,0 +1,28 @@
+//! The scrub: this route starts it, and the status shows it.
+
+use actix_web::web::Data;
+use actix_web::{HttpResponse, post};
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_schema::status::ScrubShown;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_store::ScrubState;
+
+use crate::State;
+use crate::auth::MayAdmin;
+use crate::errors::HttpError;
+
+/// The progress of a scrub, for clients.
+pub(crate) fn describe(state: ScrubState) -> ScrubShown {
+    let ScrubState { running, behind: _, begun, finished, payloads, bytes, bad, records_bad } = state;
+    let time = |millis| rfc3339(WallTime(millis));
+    ScrubShown { running, payloads, bytes, bad, records_bad, begun: time(begun), finished: finished.map(time) }
+}
+
+/// Starts a scrub, unless one is running.
+#[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /status shows its progress", body = ScrubShown),
+    (status = 401, description = "The write token is missing or wrong", content_type = "application/problem+json")))]
+#[post("/scrub")]
+pub(crate) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    state.scrub.start();
+    Ok(HttpResponse::Accepted().insert_header(("Cache-Control", "no-store")).json(describe(state.scrub.state())))
+}

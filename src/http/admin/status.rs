@@ -1,0 +1,176 @@
+//! The status of this node.
+
+use std::collections::BTreeMap;
+
+use actix_web::web::Data;
+use actix_web::{HttpResponse, get};
+use gossip_cdn_protocol::history::chain::Fork;
+use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
+use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
+use gossip_cdn_protocol::{NodeId, StoreFault};
+use gossip_cdn_schema::status::{Damage, Disk, EpochShown, ForkShown, HistoryShown, Misbehaved, StatusShown, TransactionShown};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_service::Service;
+use gossip_cdn_store::{Store, TrafficCounts};
+
+use crate::State;
+use crate::auth::MayWrite;
+use crate::errors::HttpError;
+
+fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkShown {
+    let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();
+    ForkShown { node: node.to_string(), slot, ballot, coordinator }
+}
+
+fn transaction(told: &HistoryStatus) -> TransactionShown {
+    let Transaction { coordinator, participant, asker, sender, since: _, signals } = &told.transaction;
+    TransactionShown {
+        state: format!("{:?}", told.transaction.state()),
+        since: rfc3339(told.since),
+        coordinator: format!("{coordinator:?}"),
+        participant: format!("{participant:?}"),
+        asker: format!("{asker:?}"),
+        sender: format!("{sender:?}"),
+        signals: Signal::ALL.iter().map(|signal| (format!("{signal:?}"), signals.get(signal).map_or(0, |count| *count))).collect(),
+    }
+}
+
+fn epoch(told: &HistoryStatus, me: NodeId) -> EpochShown {
+    EpochShown {
+        number: told.epoch.number,
+        history: told.founding.map(|founding| founding.id.to_string()),
+        voters: told.epoch.voters.iter().map(ToString::to_string).collect(),
+        coordinator: told.coordinator.map(|node| node.to_string()),
+        role: match told.founding {
+            None => "none",
+            Some(_) if told.epoch.voters.contains(&me) => "voter",
+            Some(_) => "learner",
+        },
+    }
+}
+
+fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryShown, StoreFault> {
+    let size = store.history()?.map(|history| history.size()).unwrap_or_default();
+    Ok(HistoryShown {
+        messages: size.messages,
+        bytes: size.bytes,
+        ordered: told.number,
+        slot: told.slot,
+        pending: told.pending,
+        apart: told.apart.iter().map(|founding| founding.id.to_string()).collect(),
+        forks: told.forks.iter().map(fork).collect(),
+        set_aside: store.histories_set_aside()?.iter().map(|(founding, _)| founding.id.to_string()).collect(),
+    })
+}
+
+fn damage(store: &Store) -> Damage {
+    let counts = store.damage();
+    Damage { missing: store.usage().damaged, found: counts.payloads, replaced: counts.replaced, records: counts.records }
+}
+
+/// The counts of the core, by node id, and those of the peer routes, by address.
+fn misbehaviour(state: &State, told: &Status) -> Vec<Misbehaved> {
+    let nodes = told.misbehaviour.iter().map(|((id, kind), count)| {
+        let sender = (!id.0.is_nil()).then(|| id.to_string());
+        Misbehaved { sender, kind: kind.name(), count: *count }
+    });
+    let strangers = state.strangers.refused().into_iter().map(|((address, kind), count)| {
+        let sender = address.map(|address| address.to_string());
+        Misbehaved { sender, kind: kind.name(), count }
+    });
+    nodes.chain(strangers).collect()
+}
+
+/// The same, by kind alone.
+pub(crate) fn misbehaviour_by_kind(state: &State, told: &Status) -> BTreeMap<&'static str, u64> {
+    let mut kinds: BTreeMap<&'static str, u64> = gossip_cdn_protocol::io::Misbehaviour::ALL.iter().map(|kind| (kind.name(), 0)).collect();
+    for misbehaved in misbehaviour(state, told) {
+        *kinds.entry(misbehaved.kind).or_default() += misbehaved.count;
+    }
+    kinds
+}
+
+/// Shows the status of this node.
+#[utoipa::path(tag = "node", responses((status = 200, description = "The status of this node", body = StatusShown)))]
+#[get("/status")]
+pub(crate) async fn status(may_write: Option<MayWrite>, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+    let told = service.driver.status().await?;
+    let usage = service.store.usage();
+    let misbehaviour = misbehaviour(&state, &told);
+    let answer = StatusShown {
+        id: told.id.to_string(),
+        address: service.settings.address.clone(),
+        cluster: told.cluster,
+        refused: told.refused,
+        closed: service.store.identity().papers.is_some(),
+        version: env!("CARGO_PKG_VERSION"),
+        incarnation: told.incarnation,
+        may_write: may_write.is_some(),
+        plain_tokens: service.auth.plain_tokens.get(),
+        signatures_verified: service.auth.signatures_verified.get(),
+        uptime: state.started.elapsed().as_secs(),
+        records: told.root.count,
+        blobs: usage.live_blobs,
+        tombstones: usage.tombstones,
+        conflicts: usage.conflicts,
+        payloads: usage.payloads,
+        payload_bytes: told.payload_bytes,
+        root: told.root.to_string(),
+        wanted: told.wanted,
+        live_members: told.live_members,
+        local_health: told.local_health,
+        bootstraps: told.bootstraps,
+        uploads: service.blobs.uploads_running(),
+        synchronised: told.history.synchronised,
+        transaction: transaction(&told.history),
+        epoch: epoch(&told.history, told.id),
+        history: history(&told.history, &service.store)?,
+        counters: named(&told.counters).into_iter().chain([("commits", service.store.commits())]).collect(),
+        transfers: transfers(&service.store.traffic()).into_iter().map(|(name, _, value)| (name, value)).collect(),
+        damage: damage(&service.store),
+        scrub: crate::admin::scrub::describe(state.scrub.state()),
+        misbehaviour,
+        disk: service.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve }),
+    };
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
+}
+
+/// The counters of payloads from other nodes: name in JSON and metrics, meaning, value.
+pub(crate) fn transfers(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 6] {
+    let TrafficCounts { received, kept, redundant, wrong, parts, resumed } = *traffic;
+    [
+        ("payload_bytes_received", "Bytes of bodies that carried payloads from other nodes, framing and proofs included", received),
+        ("payload_bytes_kept", "Bytes of payloads from other nodes that were verified and kept", kept),
+        (
+            "payload_bytes_redundant",
+            "Bytes of payloads that arrived twice: already here, or in a part that another transfer had taken over",
+            redundant,
+        ),
+        ("payload_bytes_wrong", "Bytes from other nodes that did not match their hash", wrong),
+        ("payload_parts", "Parts of large payloads fetched", parts),
+        ("payload_bytes_resumed", "Bytes of payloads left from before a restart and not fetched again", resumed),
+    ]
+}
+
+/// The counters of the core with their names in JSON and metrics.
+pub(crate) fn named(counters: &Counters) -> Vec<(&'static str, u64)> {
+    macro_rules! named {
+        ($($name:ident)*) => {{
+            // This names every field, so that a new counter cannot be forgotten here.
+            let Counters { $($name),* } = *counters;
+            vec![$((stringify!($name), $name)),*]
+        }};
+    }
+    named! {
+        exchanges exchanges_equal
+        reconciliations reconciliations_done reconciliations_refused reconciliation_calls
+        items_compared differences_found decode_failures fallbacks calls_failed
+        writes records_received conflicts
+        fetches payloads_fetched fetches_failed
+        stamps_far_ahead refutations
+        heartbeats_sent heartbeats_heard heartbeats_ignored
+        probes probes_indirect suspicions confirmations suspicions_false deaths
+        snapshots snapshot_pages snapshot_records snapshot_partitions_skipped snapshot_pages_served
+        keys_taken
+    }
+}

@@ -1,0 +1,193 @@
+//! Closed networks: issuing, listing and revoking tokens, and sharing blobs.
+
+use actix_web::web::{Data, Path, Query};
+use actix_web::{HttpRequest, HttpResponse, delete, get, post};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerEntry, MAX_NAME, PairSecret};
+use gossip_cdn_protocol::grant::{Grant, GrantId, Invalid, Share};
+use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::{BlobId, NodeId, WallTime};
+use gossip_cdn_schema::links::link;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_schema::tokens::{ShareShown, TokenShown, TokensShown};
+use gossip_cdn_server::clock;
+use gossip_cdn_service::Audience;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use serde::Deserialize;
+
+use crate::auth::{MayAdmin, MayRead, principal};
+use crate::errors::HttpError;
+use crate::links::origin_of;
+
+/// A day, in seconds.
+const DAY: u64 = 24 * 3600;
+/// The longest life of a token or a shared link, in seconds: ten years.
+const LONGEST: u64 = 3653 * DAY;
+const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
+
+/// What a token is for.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TokenQuery {
+    /// Its rights, separated by commas: read, write, delete, admin; `read,write` by default.
+    may: Option<String>,
+    /// For how many seconds it holds; 30 days by default.
+    seconds: Option<u64>,
+    /// How many bytes it may upload in all; any number by default.
+    bytes: Option<u64>,
+    /// A name for the list of tokens.
+    name: Option<String>,
+    /// Make an access key and a secret instead of a token.
+    s3: Option<bool>,
+}
+
+/// What to share.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ShareQuery {
+    /// The blob's GUID.
+    blob: String,
+    /// For how many seconds the link opens; a week by default.
+    seconds: Option<u64>,
+}
+
+/// Issues a token or a key pair, which holds at every node of this node's owner.
+#[utoipa::path(tag = "tokens", params(TokenQuery), responses(
+    (status = 201, description = "The token", body = TokenShown),
+    (status = 400, description = "An unknown right, a time beyond ten years, or too long a name", content_type = "application/problem+json"),
+    (status = 409, description = "The network is open, or there are too many tokens", content_type = "application/problem+json")))]
+#[post("/tokens")]
+pub(crate) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let TokenQuery { may, seconds, bytes, name, s3 } = query.into_inner();
+    let (issuer, key) = signer(&service)?;
+    let name = name.unwrap_or_default();
+    if name.len() > MAX_NAME {
+        return Err(Error::Invalid("bad-query", format!("The name of a token may have at most {MAX_NAME} bytes.")).into());
+    }
+    let random = clock::entropy().map_err(Error::internal)?;
+    let grant = Grant {
+        id: GrantId(u64::from_be_bytes(std::array::from_fn(|n| random[n]))),
+        issuer,
+        rights: may.as_deref().unwrap_or("read,write").parse()?,
+        until: WallTime(end(&service, seconds.unwrap_or(30 * DAY))? * 1000),
+        bytes: bytes.filter(|bytes| *bytes != u64::MAX),
+    };
+    let pair = if s3 == Some(true) { Some(pair_secret(&service).await?) } else { None };
+    let secret = pair.as_ref().map_or_else(|| grant.sign(&key).to_string(), |pair| pair.secret.clone());
+    let entry = LedgerEntry { name, pair, ..LedgerEntry::new(grant) };
+    let shown = TokenShown { secret: Some(secret), ..shown(&entry, Ok(())) };
+    change(&service, LedgerChange::Issue(Box::new(entry))).await?;
+    Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
+}
+
+/// Lists the tokens and key pairs of this node's owner, without their secrets.
+#[utoipa::path(tag = "tokens", responses((status = 200, description = "The tokens", body = TokensShown),
+    (status = 409, description = "The network is open", content_type = "application/problem+json")))]
+#[get("/tokens")]
+pub(crate) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    require_closed(&service)?;
+    let mut grants = service.driver.grants().await?;
+    grants.sort_by_key(|(entry, _)| entry.grant.until);
+    let tokens = grants.iter().map(|(entry, validity)| shown(entry, *validity)).collect();
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(TokensShown { tokens }))
+}
+
+/// Revokes a token or a key pair, for good.
+#[utoipa::path(tag = "tokens", params(("id" = String, Path, description = "The token's id")), responses(
+    (status = 204, description = "The revocation is on this node's disk, and on its way to the others"),
+    (status = 404, description = "This node knows no token with that id", content_type = "application/problem+json"),
+    (status = 409, description = "The network is open", content_type = "application/problem+json")))]
+#[delete("/tokens/{id}")]
+pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    require_closed(&service)?;
+    change(&service, LedgerChange::Revoke(id.parse()?)).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Makes a link that opens a blob without a token, until it ends.
+#[utoipa::path(tag = "tokens", params(ShareQuery), responses((status = 201, description = "The link", body = ShareShown),
+    (status = 404, description = "Unknown", content_type = "application/problem+json"),
+    (status = 409, description = "The network is open", content_type = "application/problem+json"),
+    (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+#[post("/shares")]
+pub(crate) async fn share(
+    _may: MayRead,
+    request: HttpRequest,
+    query: Query<ShareQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let (issuer, key) = signer(&service)?;
+    let blob: BlobId = query.blob.parse()?;
+    service.check_shareable(blob)?;
+    let record = service.blobs.record(blob).await?.unwrap_or_default();
+    let winner = record.winner().ok_or(Error::UnknownBlob)?;
+    // A version that lost against a delete can still be read.
+    record.versions().iter().find_map(|version| version.content.payload()).ok_or(Error::Deleted(winner.id()))?;
+    let name = winner.content.payload().and_then(|payload| payload.file_name.as_deref());
+    // A client cannot give itself more time than its token has.
+    let until =
+        end(&service, query.seconds.unwrap_or(7 * DAY))?.min(principal(&request).grant().map_or(u64::MAX, |grant| grant.until.0 / 1000));
+    let signed = Share::new(blob, until, issuer, &key);
+    let url = format!("{}?{signed}", link(&origin_of(&request, &service.settings), blob, name));
+    let private = match service.settings.audience {
+        Audience::Private | Audience::Links if blob.is_of_key() => !service.is_public_object(blob)?,
+        audience @ (Audience::Private | Audience::Links | Audience::Everybody) => audience == Audience::Private,
+    };
+    let shown = ShareShown { url, until: rfc3339(signed.end()), private };
+    Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
+}
+
+fn require_closed(service: &Service) -> Result<(), Error> {
+    let why = "This network is open: anybody can join it with a node and read everything, so it has no tokens and no expiring links. \
+               Create a closed one with `gossip-cdn node --closed`.";
+    if service.settings.closed { Ok(()) } else { Err(Error::Conflict("open-network", why.to_owned())) }
+}
+
+/// The id and the key with which this node signs.
+fn signer(service: &Service) -> Result<(NodeId, SecretKey), Error> {
+    let identity = service.store.identity();
+    require_closed(service).map(|()| (identity.id, identity.secret.into()))
+}
+
+/// The time so many seconds from now, in seconds since 1970.
+fn end(service: &Service, seconds: u64) -> Result<u64, Error> {
+    if !(1..=LONGEST).contains(&seconds) {
+        return Err(Error::Invalid("bad-query", "The time must be between one second and ten years.".to_owned()));
+    }
+    Ok((service.wall)().0.div_ceil(1000) + seconds)
+}
+
+/// A new secret of 40 characters, as S3 clients know them.
+async fn pair_secret(service: &Service) -> Result<PairSecret, HttpError> {
+    let secret = URL_SAFE_NO_PAD.encode(&clock::entropy().map_err(Error::internal)?[..30]);
+    Ok(service.driver.pair_secret(secret).await?)
+}
+
+async fn change(service: &Service, change: LedgerChange) -> Result<(), Error> {
+    Ok(service.driver.change_ledger(change).await??)
+}
+
+fn shown(entry: &LedgerEntry, holds: Result<(), Invalid>) -> TokenShown {
+    let Grant { id, issuer, rights, until, bytes } = entry.grant;
+    TokenShown {
+        id: id.to_string(),
+        name: entry.name.clone(),
+        kind: if entry.pair.is_some() { "s3" } else { "token" },
+        may: rights.to_string(),
+        until: rfc3339(until),
+        bytes,
+        used: bytes.map(|_| entry.used_bytes()),
+        issuer: issuer.to_string(),
+        state: match holds {
+            Ok(()) => "valid",
+            Err(Invalid::Expired(_)) => "expired",
+            Err(Invalid::Revoked) => "revoked",
+            Err(_) => "ended",
+        },
+        secret: None,
+    }
+}

@@ -1,0 +1,63 @@
+//! Deleting writes a tombstone over everything this node has seen of the blob.
+
+use actix_web::web::{Data, Path, ReqData};
+use actix_web::{HttpRequest, HttpResponse, delete};
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+
+use crate::auth::MayDelete;
+use crate::blobs::upload;
+use crate::errors::HttpError;
+use crate::errors::other_name;
+
+/// Deletes a blob.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"),
+        ("visible" = Option<String>, Query, description = "Answer when every live node knows it, after a second at most")),
+    responses((status = 204, description = "Deleted; the Version header names the tombstone"),
+        (status = 404, description = "Unknown", content_type = "application/problem+json"),
+        (status = 410, description = "Deleted already", content_type = "application/problem+json"),
+        (status = 503, description = "No majority can decide the precondition; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The precondition is not decided yet; the write may still succeed", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
+#[delete("/blobs/{id}")]
+pub(crate) async fn delete(
+    _may: MayDelete,
+    request: HttpRequest,
+    blob: ReqData<BlobId>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(remove(&request, &service, *blob, None).await?)
+}
+
+/// Deletes a blob by its link that ends in the file's name.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name")),
+    responses((status = 204, description = "Deleted; the Version header names the tombstone"),
+        (status = 404, description = "The blob is unknown or has another name", content_type = "application/problem+json"),
+        (status = 410, description = "Deleted already", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
+#[delete("/blobs/{id}/{name}")]
+pub(crate) async fn delete_named(
+    _may: MayDelete,
+    request: HttpRequest,
+    blob: ReqData<BlobId>,
+    path: Path<(String, String)>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(remove(&request, &service, *blob, Some(&path.1)).await?)
+}
+
+pub(crate) async fn remove(request: &HttpRequest, service: &Service, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Error> {
+    let record = service.blobs.record(blob).await?;
+    let payload = record.as_ref().and_then(|record| record.winner()?.content.payload());
+    if payload.zip(name).is_some_and(|(payload, name)| payload.file_name.as_deref() != Some(name)) {
+        return Err(other_name());
+    }
+    // The core checks the preconditions, because an unknown or deleted blob gets its own error, whatever they say.
+    let condition = upload::unchecked_condition(request.headers(), service, Some(blob))?;
+    let written = service.blobs.delete(blob, &condition).await?;
+    if request.query_string().split('&').any(|pair| pair.split('=').next() == Some("visible")) {
+        service.blobs.make_visible(blob).await;
+    }
+    Ok(HttpResponse::NoContent().insert_header(("Version", written.version.to_string())).finish())
+}

@@ -1,0 +1,318 @@
+//! Downloads of a blob's winner, or of another live version: conditional requests and byte ranges.
+//!
+//! 1. Preconditions are evaluated before any byte of the payload is read.
+//! 2. `HEAD` equals `GET` without the body, and reads no payload. Only `GET` supports ranges.
+//! 3. A client gets the right bytes or none: 503 before the first byte, a closed connection after it.
+//! 4. One range gets a 206 response, and several get a 206 with a multipart body ([`Framing`]).
+//! 5. The socket of a client that stops reading times out ([`crate::on_connect`]).
+//!
+//! [`gossip_cdn_service::read`] decides where the bytes come from.
+
+use std::ops::Range;
+use std::time::SystemTime;
+
+use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
+use actix_web::guard::GuardContext;
+use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use actix_web::http::{Method, StatusCode};
+use actix_web::web::{Bytes, Data, Path, Query, ReqData};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
+use futures_util::StreamExt as _;
+use futures_util::stream;
+use gossip_cdn_protocol::store::Store as _;
+use gossip_cdn_protocol::{BlobId, Payload, VersionId};
+use gossip_cdn_schema::links::{is_payload, link};
+use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::page::Text;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::blobs::Opened;
+use gossip_cdn_service::media::BYTES;
+use gossip_cdn_service::preconditions::{ReadOutcome, last_modified};
+use gossip_cdn_service::read::Found;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
+use crate::errors::HttpError;
+use crate::errors::other_name;
+use crate::syntax::accept;
+use crate::syntax::byteranges::Framing;
+use crate::syntax::conditional;
+use crate::syntax::digests;
+use crate::syntax::range::{Selection, select};
+
+/// The bytes were here.
+const HIT: &str = "gossip-cdn; hit";
+/// They were fetched, and are kept.
+const MISS: &str = "gossip-cdn; fwd=uri-miss; stored";
+/// They were fetched, but there is no room to keep them.
+const PASSED_ON: &str = "gossip-cdn; fwd=uri-miss";
+
+/// The query of a download.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DownloadQuery {
+    /// Get this live version instead of the winner.
+    pub(crate) version: Option<String>,
+    /// Save the payload, whatever its type.
+    download: Option<String>,
+}
+
+/// Downloads the payload of a blob.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), DownloadQuery),
+    responses((status = 200, description = "The payload", body = Vec<u8>, content_type = "*/*"),
+        (status = 206, description = "The requested range, or several as multipart/byteranges", body = Vec<u8>, content_type = "*/*"),
+        (status = 304, description = "The client has the payload already"),
+        (status = 404, description = "Unknown", content_type = "application/problem+json"),
+        (status = 410, description = "Deleted", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json"),
+        (status = 416, description = "The payload has no byte of the range", content_type = "application/problem+json"),
+        (status = 503, description = "The payload is not here, and no holder answers", content_type = "application/problem+json")))]
+#[route("/blobs/{id}", method = "GET", method = "HEAD")]
+pub(crate) async fn download(
+    request: HttpRequest,
+    blob: ReqData<BlobId>,
+    query: Query<DownloadQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    serve(&request, &service, *blob, None, &query, Stage::Blob).await.map_err(shared)
+}
+
+/// Downloads the payload of a blob by the link that ends in its file's name.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name"), DownloadQuery),
+    responses((status = 200, description = "The payload", body = Vec<u8>, content_type = "*/*"),
+        (status = 404, description = "The blob is unknown or has another name", content_type = "application/problem+json")))]
+#[route("/blobs/{id}/{name}", method = "GET", method = "HEAD", guard = "names_a_file")]
+pub(crate) async fn download_named(
+    request: HttpRequest,
+    blob: ReqData<BlobId>,
+    path: Path<(String, String)>,
+    query: Query<DownloadQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    serve(&request, &service, *blob, Some(&path.1), &query, Stage::Blob).await.map_err(shared)
+}
+
+/// Keeps `/blobs/{id}/versions` and the like for their own routes.
+fn names_a_file(request: &GuardContext<'_>) -> bool {
+    is_payload(request.head().uri.path())
+}
+
+/// Lists the one file in the folder of a link that ends in a name.
+///
+/// Programs that look for more files next to one, such as GDAL, look here first.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+    responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
+        (status = 404, description = "Unknown, or its link does not end in a name", content_type = "application/problem+json")))]
+#[get("/blobs/{id}/")]
+pub(crate) async fn index(blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let blob = blob.into_inner();
+    let record = service.blobs.record(blob).await?;
+    let name = record.as_ref().and_then(|record| record.winner()?.content.payload()?.file_name.as_deref());
+    let name = name.ok_or(Error::UnknownBlob)?;
+    let (link, folder) = (link("", blob, Some(name)), format!("/blobs/{blob}/"));
+    let end = link.strip_prefix(&folder).ok_or(Error::UnknownBlob)?;
+    let page = format!(
+        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>Index of {folder}</title></head><body>\n\
+         <h1>Index of {folder}</h1>\n<a href=\"{end}\">{}</a>\n</body></html>\n",
+        Text(name)
+    );
+    Ok(HttpResponse::Ok()
+        .content_type("text/html; charset=utf-8")
+        .insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'"))
+        .insert_header((header::CACHE_CONTROL, "no-cache"))
+        .body(page))
+}
+
+/// Lets scripts of other origins read the error.
+pub(crate) fn shared(error: Error) -> HttpError {
+    HttpError(crate::errors::problem(&error).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED))
+}
+
+/// Lets scripts of other origins send conditional requests and ranges.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+    responses((status = 204, description = "The requests that pages of other origins may send")))]
+#[options("/blobs/{id}")]
+pub(crate) async fn preflight() -> HttpResponse {
+    allowed()
+}
+
+/// The same for the link that ends in the file's name.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name")),
+    responses((status = 204, description = "The requests that pages of other origins may send")))]
+#[options("/blobs/{id}/{name}")]
+pub(crate) async fn preflight_named() -> HttpResponse {
+    allowed()
+}
+
+/// The answer to a preflight.
+pub(crate) fn allowed() -> HttpResponse {
+    HttpResponse::NoContent()
+        .insert_header((header::ALLOW, "GET, HEAD, PUT, DELETE, OPTIONS"))
+        .insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
+        .insert_header((header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD"))
+        .insert_header((
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            "If-Match, If-Modified-Since, If-None-Match, If-Range, If-Unmodified-Since, Range",
+        ))
+        .insert_header((header::ACCESS_CONTROL_MAX_AGE, "86400"))
+        .finish()
+}
+
+/// Answers with the payload of a blob, if it has that file name.
+pub(crate) async fn serve(
+    request: &HttpRequest,
+    service: &Service,
+    blob: BlobId,
+    name: Option<&str>,
+    query: &DownloadQuery,
+    stage: Stage,
+) -> Result<HttpResponse, Error> {
+    let started = Instant::now();
+    let wanted = query.version.as_deref().map(str::parse::<VersionId>).transpose()?;
+    let found = match service.find(blob, wanted) {
+        Err(Error::UnknownBlob) if service.blobs.record(blob).await?.is_some() => service.find(blob, wanted)?,
+        found => found?,
+    };
+    let Found { version, ref payload, ref record, .. } = found;
+    if name.is_some_and(|name| payload.file_name.as_deref() != Some(name)) {
+        return Err(other_name());
+    }
+    let save = query.download.as_deref().is_some_and(is_set);
+    let in_browser = accept::form(request.headers()) == accept::Form::Html;
+    let conflict = record.versions().len() > 1;
+    let now = (service.wall)();
+    let modified = last_modified(version.stamp, now);
+    let subject = Subject { blob, version, modified, payload, pinned: wanted.is_some(), save, in_browser, conflict, stage };
+
+    match conditional::of_read(request.headers(), payload.hash, version.stamp, now) {
+        ReadOutcome::Failed => return Err(Error::Precondition(Some(payload.hash))),
+        ReadOutcome::NotModified => {
+            let mut answer = HttpResponse::NotModified();
+            headers::validate(&mut answer, subject);
+            return Ok(answer.finish());
+        }
+        ReadOutcome::Proceed => {}
+    }
+    if request.method() == Method::HEAD {
+        return head(request, service, subject, started);
+    }
+    let parts = parts_of(request.headers(), payload, conditional::strong_date(record, now))?;
+    let looked_up = started.elapsed();
+    let opened = service.open(&found, parts.first().map_or(0, |part| part.start)).await?;
+
+    let mut answer = HttpResponse::build(if parts.is_empty() { StatusCode::OK } else { StatusCode::PARTIAL_CONTENT });
+    headers::describe(&mut answer, subject, cache_status(&opened));
+    answer_digest(&mut answer, request, payload);
+    answer.insert_header(timing(looked_up, started.elapsed()));
+    let sent = if parts.is_empty() { payload.size } else { parts.iter().map(|part| part.end - part.start).sum() };
+    service.blobs.counts.downloaded_bytes.inc_by(sent);
+    Ok(match &parts[..] {
+        [] => answer.body(body(&opened, 0..payload.size)),
+        [part] => {
+            let value = format!("bytes {}-{}/{}", part.start, part.end - 1, payload.size);
+            answer.insert_header((header::CONTENT_RANGE, value)).body(body(&opened, part.clone()))
+        }
+        _ => {
+            let framing = Framing::new(payload, media_type(payload).to_str().unwrap_or(BYTES), parts);
+            answer.insert_header((header::CONTENT_TYPE, framing.media_type()));
+            answer.body(SizedStream::new(framing.length(), Box::pin(framing.body(move |part| opened.stream(part).boxed_local()))))
+        }
+    })
+}
+
+/// Answers 404 with the payload of a blob, whatever ranges and conditions say; `None` if the blob has no payload.
+pub(crate) async fn as_not_found(
+    request: &HttpRequest,
+    service: &Service,
+    blob: BlobId,
+    stage: Stage,
+) -> Result<Option<HttpResponse>, Error> {
+    let Some(found) = service.find_live(blob)? else { return Ok(None) };
+    let (version, payload, opened) = (found.version, &found.payload, service.open(&found, 0).await?);
+    let modified = last_modified(version.stamp, (service.wall)());
+    let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, stage };
+    let mut answer = HttpResponse::NotFound();
+    headers::describe(&mut answer, subject, cache_status(&opened));
+    let sent = if request.method() == Method::HEAD { 0 } else { payload.size };
+    let mut answer = answer.body(SizedStream::new(payload.size, Box::pin(opened.stream(0..sent))));
+    // A client would take these for facts about the key that it asked for.
+    for name in ["accept-ranges", "blob", "etag", "expires", "last-modified", "version"] {
+        answer.headers_mut().remove(name);
+    }
+    Ok(Some(answer))
+}
+
+/// Adds the older digest field, for clients that do not know `Repr-Digest`.
+fn answer_digest(answer: &mut HttpResponseBuilder, request: &HttpRequest, payload: &Payload) {
+    if request.headers().contains_key("Want-Digest") {
+        answer.insert_header(("Digest", digests::older(&payload.sha256)));
+    }
+}
+
+/// `?download`, `?download=1`; not `?download=false`.
+pub(crate) fn is_set(value: &str) -> bool {
+    !matches!(value, "0" | "false" | "no")
+}
+
+/// The requested parts; none if the client gets the whole. `dated` is the payload's strong date.
+fn parts_of(headers: &HeaderMap, payload: &Payload, dated: Option<SystemTime>) -> Result<Vec<Range<u64>>, Error> {
+    let Some(value) = headers.get(header::RANGE).and_then(|value| value.to_str().ok()) else { return Ok(Vec::new()) };
+    if !conditional::if_range_holds(headers, payload.hash, dated) {
+        return Ok(Vec::new());
+    }
+    match select(value, payload.size) {
+        Selection::Whole => Ok(Vec::new()),
+        Selection::Part(part) => Ok(vec![part]),
+        // The client would apply the coding to the frame around the parts.
+        Selection::Parts(_) if payload.object.as_ref().is_some_and(|object| object.headers.contains_key("content-encoding")) => {
+            Ok(Vec::new())
+        }
+        Selection::Parts(parts) => Ok(parts),
+        Selection::Unsatisfiable => Err(Error::Range(payload.size)),
+    }
+}
+
+/// How the request was handled (RFC 9211). If the bytes are passed on while they arrive, also names the peer that sends
+/// them.
+fn cache_status(opened: &Opened) -> HeaderValue {
+    if opened.is_hit {
+        return HeaderValue::from_static(HIT);
+    }
+    if !opened.is_kept() {
+        return HeaderValue::from_static(PASSED_ON);
+    }
+    let from = opened.holder().and_then(|holder| HeaderValue::from_str(&format!("{MISS}; detail=\"{holder}\"")).ok());
+    from.unwrap_or(HeaderValue::from_static(MISS))
+}
+
+fn body(opened: &Opened, part: Range<u64>) -> BoxBody {
+    // The framework copies a body that it gets in one piece, so only small ones go that way.
+    match opened.at_once(&part) {
+        Some(bytes) => bytes.boxed(),
+        None => SizedStream::new(part.end - part.start, Box::pin(opened.stream(part))).boxed(),
+    }
+}
+
+fn head(request: &HttpRequest, service: &Service, subject: Subject<'_>, started: Instant) -> Result<HttpResponse, Error> {
+    let hit = service.store.holds(subject.payload.hash)?;
+    let mut answer = HttpResponse::Ok();
+    headers::describe(&mut answer, subject, HeaderValue::from_static(if hit { HIT } else { MISS }));
+    answer_digest(&mut answer, request, subject.payload);
+    answer.insert_header(timing(started.elapsed(), started.elapsed()));
+    // Announces the length without reading any byte. For a `HEAD` too, actix-web reads the body to its end and throws
+    // it away (findings/actix-web-head-makes-the-body.sh), so this body is empty.
+    Ok(answer.body(SizedStream::new(subject.payload.size, stream::empty::<std::io::Result<Bytes>>())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flag_is_set_unless_it_says_no() {
+        assert!(is_set("") && is_set("1") && is_set("true"));
+        assert!(!is_set("0") && !is_set("false"));
+    }
+}

@@ -1,0 +1,124 @@
+//! The headers of answers that carry a payload, or say that the client has it.
+
+use std::fmt::{Display, Write as _};
+use std::time::{Duration, SystemTime};
+
+use actix_web::HttpResponseBuilder;
+use actix_web::http::header::{self, HeaderName, HeaderValue};
+use gossip_cdn_protocol::{BlobId, Payload, VersionId};
+use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::media::BYTES;
+
+use crate::syntax::digests;
+use crate::syntax::disposition::{self, readable};
+
+/// The headers that a script of another origin may read.
+pub(crate) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \
+                                  Repr-Digest, Server-Timing, Version, X-Request-Id";
+const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
+const BLOB: HeaderName = HeaderName::from_static("blob");
+const VERSION: HeaderName = HeaderName::from_static("version");
+
+/// What the headers describe.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Subject<'a> {
+    pub(crate) blob: BlobId,
+    pub(crate) version: VersionId,
+    /// The date that the client gets.
+    pub(crate) modified: SystemTime,
+    pub(crate) payload: &'a Payload,
+    /// The client asked for this version by name, so the answer never changes.
+    pub(crate) pinned: bool,
+    /// The browser should save it, whatever its type.
+    pub(crate) save: bool,
+    /// Somebody opened the link in a browser.
+    pub(crate) in_browser: bool,
+    /// Concurrent versions exist.
+    pub(crate) conflict: bool,
+    pub(crate) stage: Stage,
+}
+
+/// Adds the headers that a 304 needs (RFC 9110 section 15.4.5) and every answer has.
+pub(crate) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
+    let Subject { version, modified, payload, pinned, save, .. } = subject;
+    let lasting = const { HeaderValue::from_static("public, max-age=31536000, immutable") };
+    // A bucket may become private, so caches have to ask about its objects.
+    let cached = if pinned && payload.object.is_none() { lasting } else { const { HeaderValue::from_static("no-cache") } };
+    answer
+        .insert_header((header::ETAG, gossip_cdn_schema::headers::entity_tag(&payload.hash)))
+        .insert_header((header::LAST_MODIFIED, value(httpdate::HttpDate::from(modified))))
+        .insert_header((header::CACHE_CONTROL, cached))
+        .insert_header((VERSION, value(version)))
+        .insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, const { HeaderValue::from_static("*") }))
+        .insert_header((header::ACCESS_CONTROL_EXPOSE_HEADERS, const { HeaderValue::from_static(EXPOSED) }));
+    if !save && readable(&payload.media_type).is_some() {
+        answer.insert_header((header::VARY, const { HeaderValue::from_static("Accept") }));
+    }
+    kept(answer, payload, |name| matches!(name, "cache-control" | "expires"));
+}
+
+/// Adds the headers of an answer that carries the payload.
+pub(crate) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, cache_status: HeaderValue) {
+    let Subject { blob, payload, save, in_browser, conflict, stage, .. } = subject;
+    validate(answer, subject);
+    kept(answer, payload, |_| true);
+    if payload.object.is_some() {
+        answer.insert_header((BLOB, value(blob)));
+    }
+    if let Some(policy) = stage.policy(&payload.media_type) {
+        answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
+    }
+    let readable = if in_browser && !save { readable(&payload.media_type) } else { None };
+    let readable = readable.and_then(|text| HeaderValue::try_from(text).ok());
+    answer
+        .insert_header((header::CONTENT_TYPE, readable.unwrap_or_else(|| media_type(payload))))
+        .insert_header((header::CONTENT_DISPOSITION, disposition::of_payload(stage, payload, save)))
+        .insert_header((digests::REPR_DIGEST, digests::value(&payload.sha256)))
+        .insert_header((header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") }))
+        .insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }))
+        .insert_header((header::CROSS_ORIGIN_RESOURCE_POLICY, const { HeaderValue::from_static("cross-origin") }))
+        .insert_header((header::CACHE_STATUS, cache_status));
+    if conflict && stage != Stage::Site {
+        // The link leads to the versions.
+        answer.insert_header((header::LINK, value(format_args!("</blobs/{blob}/versions>; rel=\"version-history\""))));
+    }
+}
+
+/// Adds the wanted ones of the headers that an object keeps.
+fn kept(answer: &mut HttpResponseBuilder, payload: &Payload, is_wanted: fn(&str) -> bool) {
+    for (name, text) in payload.object.iter().flat_map(|object| &object.headers).filter(|(name, _)| is_wanted(name)) {
+        if let (Ok(name), Ok(text)) = (HeaderName::try_from(name), HeaderValue::try_from(text)) {
+            answer.insert_header((name, text));
+        }
+    }
+}
+
+/// The media type as it was stored. If a peer's record has one that no header can carry, the type of any bytes.
+pub(crate) fn media_type(payload: &Payload) -> HeaderValue {
+    HeaderValue::from_str(&payload.media_type).unwrap_or(HeaderValue::from_static(BYTES))
+}
+
+/// A header value from text that is always valid.
+fn value(shown: impl Display) -> HeaderValue {
+    let mut text = String::with_capacity(64);
+    write!(text, "{shown}").ok().and_then(|()| HeaderValue::try_from(text).ok()).unwrap_or(HeaderValue::from_static(""))
+}
+
+/// `Server-Timing`: how long it took to look up the record, and then the payload.
+pub(crate) fn timing(record: Duration, all: Duration) -> (HeaderName, HeaderValue) {
+    let (record, payload) = (record.as_micros(), all.saturating_sub(record).as_micros());
+    let millis = |micros: u128| (micros / 1000, micros % 1000);
+    let ((record, of_record), (payload, of_payload)) = (millis(record), millis(payload));
+    (SERVER_TIMING, value(format_args!("record;dur={record}.{of_record:03}, payload;dur={payload}.{of_payload:03}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cost_is_told_in_milliseconds() {
+        let (_, value) = timing(Duration::from_micros(42), Duration::from_micros(3050));
+        assert_eq!(value, "record;dur=0.042, payload;dur=3.008");
+    }
+}

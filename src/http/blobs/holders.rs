@@ -1,0 +1,63 @@
+//! The holders of a blob's payload, and the blob's link as a QR code.
+
+use actix_web::web::{Data, ReqData};
+use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_schema::blobs::{Holder, HoldersShown};
+use gossip_cdn_schema::links::link;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use qrcode::QrCode;
+use qrcode::render::svg;
+
+use crate::auth::MayRead;
+use crate::auth::share_of;
+use crate::errors::HttpError;
+use crate::links::origin_of;
+
+/// Lists the nodes that hold the winner's payload.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+    responses((status = 200, description = "The holders", body = HoldersShown),
+        (status = 404, description = "Unknown", content_type = "application/problem+json"),
+        (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+#[get("/blobs/{id}/holders")]
+pub(crate) async fn holders(_may: MayRead, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let blob = live(&service, *blob).await?;
+    let found = service.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
+    let copies = service.replication_factor().await?;
+    let answer = HoldersShown {
+        id: blob.to_string(),
+        version: found.version.to_string(),
+        holders: found.holders.into_iter().map(|holder| Holder { id: holder.id.to_string(), address: holder.address }).collect(),
+        asked: found.asked,
+        members: found.members,
+        wanted: found.members.min(copies.unwrap_or(usize::MAX)),
+    };
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
+}
+
+/// Shows the link of a blob as a QR code. With the query of a shared link, it shows that link.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+    responses((status = 200, description = "The link as a QR code", body = String, content_type = "image/svg+xml"),
+        (status = 404, description = "Unknown", content_type = "application/problem+json"),
+        (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+#[get("/blobs/{id}/qr")]
+pub(crate) async fn qr(request: HttpRequest, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let blob = live(&service, *blob).await?;
+    let query = share_of(&request)?.map(|share| format!("?{share}")).unwrap_or_default();
+    let code = QrCode::new(link(&origin_of(&request, &service.settings), blob, None) + &query).map_err(Error::internal)?;
+    let image = code.render::<svg::Color<'_>>().min_dimensions(256, 256).build();
+    Ok(HttpResponse::Ok()
+        .content_type("image/svg+xml")
+        .insert_header(("Cache-Control", "no-cache"))
+        .insert_header(("Content-Security-Policy", "sandbox; default-src 'none'; style-src 'unsafe-inline'"))
+        .insert_header(("X-Content-Type-Options", "nosniff"))
+        .body(image))
+}
+
+/// The id of a blob, if it is live.
+async fn live(service: &Service, blob: BlobId) -> Result<BlobId, Error> {
+    let record = service.blobs.record(blob).await?.unwrap_or_default();
+    let winner = record.winner().ok_or(Error::UnknownBlob)?;
+    if winner.content.payload().is_some() { Ok(blob) } else { Err(Error::Deleted(winner.id())) }
+}

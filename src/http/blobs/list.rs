@@ -1,0 +1,132 @@
+//! Lists of blobs, in the orders that have an index.
+
+use actix_web::web::{Data, Query};
+use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::store::Missing;
+use gossip_cdn_protocol::{BlobId, Record, WallTime};
+use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::blobs::Page;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_store::{ListQuery, Order, Which};
+use serde::Deserialize;
+
+use crate::blobs::download::is_set;
+use crate::errors::HttpError;
+use crate::links::origin_of;
+
+/// Entries of a page by default.
+const LIMIT: usize = 100;
+/// Most entries of a page; a higher limit is lowered to this.
+const MAX_LIMIT: usize = 1000;
+
+/// The query of a list.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ListParams {
+    /// `newest` (first), `name` or `id`; by default newest, or name if `name` is given.
+    order: Option<String>,
+    /// Only blobs with a word in their file name that begins with this, in upper or lower case. Names that begin with it
+    /// come first.
+    name: Option<String>,
+    /// The cursor from the page before.
+    after: Option<String>,
+    /// Entries, 1 to 1000; 100 by default.
+    limit: Option<usize>,
+    /// Deleted blobs instead of live ones, newest first.
+    deleted: Option<String>,
+    /// Only blobs with concurrent versions, newest first, including those whose winner is a tombstone.
+    conflicts: Option<String>,
+    /// Also ask the other nodes, and tell how many keep each blob.
+    copies: Option<String>,
+}
+
+/// Lists live blobs, or deleted ones.
+#[utoipa::path(tag = "blobs", params(ListParams), responses((status = 200, description = "A page of blobs", body = Page),
+    (status = 400, description = "Unknown order, or a cursor of another list", content_type = "application/problem+json")))]
+#[get("/blobs")]
+pub(crate) async fn list(request: HttpRequest, wish: Query<ListParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let is_counted = wish.copies.as_deref().is_some_and(is_set);
+    let query = query(wish.into_inner())?;
+    let page = service.store.list(&query)?;
+    let (origin, now) = (origin_of(&request, &service.settings), (service.wall)());
+    let shown = page.entries.iter().filter(|(blob, _)| !service.is_foreign_object(*blob));
+    let mut blobs: Vec<_> = shown.clone().filter_map(|(blob, record)| describe(&origin, *blob, record, now)).collect();
+    if is_counted {
+        let named = |(blob, record): &(BlobId, Record)| {
+            record.winner()?.content.payload().map(|payload| Missing {
+                hash: payload.hash,
+                size: payload.size,
+                key: service.store.key(*blob),
+            })
+        };
+        let counts = service.driver.count(&Vec::from_iter(shown.filter_map(named))).await?;
+        blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts).for_each(|(blob, count)| blob.copies = Some(count));
+    }
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
+}
+
+/// Describes the winner of a blob. Every stored record has one.
+pub(crate) fn describe(origin: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<Described> {
+    let winner = record.winner()?;
+    Some(Described::new(origin, blob, winner.id(), winner.content.payload(), now).conflict(record.versions().len() > 1))
+}
+
+fn query(wish: ListParams) -> Result<ListQuery, Error> {
+    let bad = |detail: &str| Err(Error::Invalid("bad-query", detail.to_owned()));
+    let set = |flag: &Option<String>| flag.as_deref().is_some_and(is_set);
+    let which = match (set(&wish.deleted), set(&wish.conflicts)) {
+        (false, false) => Which::Live,
+        (true, false) => Which::Deleted,
+        (false, true) => Which::Conflicts,
+        (true, true) => return bad("Use either deleted or conflicts: the conflicts include deleted blobs."),
+    };
+    let order = match wish.order.as_deref() {
+        None if wish.name.is_some() => Order::Name,
+        None | Some("newest") => Order::Newest,
+        Some("name") => Order::Name,
+        Some("id") => Order::Id,
+        Some(_) => return bad("order must be newest, name or id."),
+    };
+    if wish.name.is_some() && order != Order::Name {
+        return bad("name works only with order=name.");
+    }
+    if which != Which::Live && order != Order::Newest {
+        return bad("Deleted blobs and conflicts can only be listed newest first.");
+    }
+    Ok(ListQuery { order, name: wish.name, which, after: wish.after, limit: page_limit(wish.limit)? })
+}
+
+/// How many entries a page has if the client asks for so many.
+pub(crate) fn page_limit(wish: Option<usize>) -> Result<usize, Error> {
+    match wish.unwrap_or(LIMIT) {
+        0 => Err(Error::Invalid("bad-query", "limit must be at least 1.".to_owned())),
+        limit => Ok(limit.min(MAX_LIMIT)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_means_the_order_of_names_and_no_other() {
+        let named = |order: Option<&str>| {
+            query(ListParams { name: Some("a".to_owned()), order: order.map(ToOwned::to_owned), ..ListParams::default() })
+                .map(|query| query.order)
+                .ok()
+        };
+        assert_eq!(named(None), Some(Order::Name));
+        assert_eq!(named(Some("name")), Some(Order::Name));
+        assert_eq!(named(Some("newest")), None);
+    }
+
+    #[test]
+    fn limits_are_cut_and_zero_is_refused() {
+        let limit = |limit| query(ListParams { limit, ..ListParams::default() }).map(|query| query.limit).ok();
+        assert_eq!(limit(None), Some(100));
+        assert_eq!(limit(Some(5000)), Some(1000));
+        assert_eq!(limit(Some(0)), None);
+        assert!(query(ListParams { order: Some("size".to_owned()), ..ListParams::default() }).is_err());
+    }
+}

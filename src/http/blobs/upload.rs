@@ -1,0 +1,548 @@
+//! The routes for uploads: new blobs and replaced ones. [`gossip_cdn_service::blobs`] stores and publishes them.
+//!
+//! 1. An upload is published only when its whole body is here and has the digest that its sender claimed. A form
+//!    publishes nothing before all of its files are here.
+//! 2. If the request gives neither name nor type, the replaced version's name and type stay.
+
+use std::time::Duration;
+
+use actix_multipart::{Field, Multipart};
+use actix_web::http::header::{self, ContentDisposition, HeaderMap};
+use actix_web::web::{Data, Path, Payload, Query, ReqData};
+use actix_web::{HttpRequest, HttpResponse, post, put};
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::object::Object;
+use gossip_cdn_protocol::version::MAX_TEXT;
+use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, VersionId, wire};
+use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::headers::essence;
+use gossip_cdn_schema::keys::base_name;
+use gossip_cdn_schema::links::{link, link_of};
+use gossip_cdn_server::body::Body;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::UploadQuota;
+use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
+use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
+use serde::Deserialize;
+
+use crate::auth::{self, MayWrite};
+use crate::body;
+use crate::errors::refuse_upload;
+use crate::links::origin_of;
+use crate::page;
+use crate::syntax::accept;
+use crate::syntax::conditional;
+use crate::syntax::digests;
+use crate::syntax::disposition::clean_name;
+
+/// The path of [`put_named`].
+pub(crate) const NAMED: &str = "/{file_name}";
+
+/// Most files in one form.
+const MAX_FILES: usize = 1000;
+/// Longest that an upload waits for copies.
+const MAX_WAIT: Duration = Duration::from_secs(3600);
+/// How long it waits by default.
+const WAIT: f64 = 10.0;
+
+/// The query of an upload.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct UploadQuery {
+    /// The file name.
+    name: Option<String>,
+    /// Answer when this many nodes hold it durably, this one included.
+    copies: Option<usize>,
+    /// Seconds to wait for the copies; 10 by default.
+    timeout: Option<f64>,
+    /// For `PUT /blobs/{id}` without a body: write the bytes, type and name of this live version again, over all
+    /// others.
+    from_version: Option<String>,
+    /// Answer when every live node serves it, after a second at most. Needs no value.
+    visible: Option<String>,
+}
+
+impl UploadQuery {
+    fn copies(&self) -> Result<Copies, Error> {
+        let wanted = self.copies.unwrap_or(1);
+        if !(1..=wire::MAX_MEMBERS).contains(&wanted) {
+            return Err(Error::Invalid("bad-query", format!("copies must be a number from 1 to {}.", wire::MAX_MEMBERS)));
+        }
+        let timeout = Duration::try_from_secs_f64(self.timeout.unwrap_or(WAIT)).ok().filter(|timeout| *timeout <= MAX_WAIT);
+        let timeout = timeout
+            .ok_or_else(|| Error::Invalid("bad-query", format!("timeout must be a number of seconds up to {}.", MAX_WAIT.as_secs())))?;
+        Ok(Copies { wanted, timeout })
+    }
+}
+
+/// Stores a new blob with that file name, as `curl -T FILE http://node/` sends it.
+#[utoipa::path(tag = "blobs", params(("file_name" = String, Path, description = "The file's name"), UploadQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(Uploaded))]
+#[put("/{file_name}")]
+pub(crate) async fn put_named(
+    _may: MayWrite,
+    request: HttpRequest,
+    name: Path<String>,
+    query: Query<UploadQuery>,
+    payload: Payload,
+    service: Data<Service>,
+) -> HttpResponse {
+    let body = Body::new(payload, service.settings.patience);
+    let target = Target { blob: None, name: Some(name.into_inner()), object: None };
+    let answer = if request.path() == "/blobs" {
+        let detail = "/blobs is a route of the node: use PUT / for a new blob, and PUT /?name=blobs to name it blobs.";
+        Err(Error::Invalid("own-path", detail.to_owned()))
+    } else {
+        raw(&request, &service, &query, body.clone(), target).await
+    };
+    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
+}
+
+/// Stores a new blob without a file name, as `curl -T - http://node/` sends it.
+#[utoipa::path(tag = "blobs", params(UploadQuery), request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(Uploaded))]
+#[put("/")]
+pub(crate) async fn put_unnamed(
+    _may: MayWrite,
+    request: HttpRequest,
+    query: Query<UploadQuery>,
+    payload: Payload,
+    service: Data<Service>,
+) -> HttpResponse {
+    let body = Body::new(payload, service.settings.patience);
+    let target = Target { blob: None, name: None, object: None };
+    raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
+}
+
+/// Stores a new blob from the raw body, or one for each file of a form.
+#[utoipa::path(tag = "blobs", params(UploadQuery),
+    request_body(content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "multipart/form-data"))),
+    responses(Uploaded))]
+#[post("/blobs")]
+pub(crate) async fn post(
+    _may: MayWrite,
+    request: HttpRequest,
+    query: Query<UploadQuery>,
+    payload: Payload,
+    service: Data<Service>,
+) -> HttpResponse {
+    let is_form =
+        content_type(request.headers()).is_ok_and(|media_type| media_type.is_some_and(|text| essence(text) == "multipart/form-data"));
+    let body = Body::new(payload, service.settings.patience);
+    let answer = if is_form {
+        form(&request, &service, &query, body.clone()).await
+    } else {
+        raw(&request, &service, &query, body.clone(), Target { blob: None, name: None, object: None }).await
+    };
+    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
+}
+
+/// Creates or replaces a blob.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), UploadQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = 201, description = "Created, or written over a deleted blob", body = Described),
+        (status = 200, description = "A live version was replaced", body = Described),
+        (status = 202, description = "Stored here, on fewer nodes than asked for", body = Described),
+        (status = 503, description = "No majority can decide the precondition; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The precondition is not decided yet; the write may still succeed", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json"),
+        (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
+#[put("/blobs/{id}")]
+pub(crate) async fn put(
+    _may: MayWrite,
+    request: HttpRequest,
+    blob: ReqData<BlobId>,
+    query: Query<UploadQuery>,
+    payload: Payload,
+    service: Data<Service>,
+) -> HttpResponse {
+    let body = Body::new(payload, service.settings.patience);
+    let answer = match &query.from_version {
+        Some(version) => restore(&request, &service, &query, body.clone(), *blob, version).await,
+        None => raw(&request, &service, &query, body.clone(), Target { blob: Some(*blob), name: None, object: None }).await,
+    };
+    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
+}
+
+/// Creates or replaces a blob by a link that ends in a name, which becomes the blob's name.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name"), UploadQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = 201, description = "Created, or written over a deleted blob", body = Described),
+        (status = 200, description = "A live version was replaced", body = Described),
+        (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
+#[put("/blobs/{id}/{name}")]
+pub(crate) async fn replace_named(
+    _may: MayWrite,
+    request: HttpRequest,
+    blob: ReqData<BlobId>,
+    path: Path<(String, String)>,
+    query: Query<UploadQuery>,
+    payload: Payload,
+    service: Data<Service>,
+) -> HttpResponse {
+    let target = Target { blob: Some(*blob), name: Some(path.into_inner().1), object: None };
+    let body = Body::new(payload, service.settings.patience);
+    raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
+}
+
+/// The answers to an upload of new blobs, for the OpenAPI description.
+#[derive(utoipa::IntoResponses)]
+#[expect(dead_code, reason = "it describes answers and is none")]
+enum Uploaded {
+    /// Stored; the answer has a link for each blob, or the descriptions or a page if Accept asks for them
+    #[response(status = 201)]
+    New(Described),
+    /// Stored here, but on fewer nodes than asked for
+    #[response(status = 202)]
+    Fewer(Described),
+    /// A problem
+    #[response(status = "4XX", content_type = "application/problem+json")]
+    Problem,
+}
+
+/// The blob that a raw body becomes.
+struct Target {
+    blob: Option<BlobId>,
+    /// The name in the path.
+    name: Option<String>,
+    /// Its key and headers, if it goes into a bucket.
+    object: Option<Box<Object>>,
+}
+
+/// Creates or replaces an object, whose GUID is `blob`.
+pub(crate) async fn keyed(
+    request: &HttpRequest,
+    service: &Service,
+    query: &UploadQuery,
+    body: Body,
+    blob: BlobId,
+    object: Object,
+) -> Result<HttpResponse, Error> {
+    match &query.from_version {
+        Some(version) => restore(request, service, query, body, blob, version).await,
+        None => raw(request, service, query, body, Target { blob: Some(blob), name: None, object: Some(Box::new(object)) }).await,
+    }
+}
+
+async fn raw(request: &HttpRequest, service: &Service, query: &UploadQuery, mut body: Body, target: Target) -> Result<HttpResponse, Error> {
+    let headers = request.headers();
+    let copies = query.copies()?;
+    service.check_copies(copies.wanted).await?;
+    if query.from_version.is_some() {
+        return Err(Error::Invalid("bad-query", "from_version works only with PUT /blobs/{id}.".to_owned()));
+    }
+    refuse_partial(headers)?;
+    let condition = condition(headers, service, target.blob)?;
+    let expected = digests::expected(headers).map_err(bad_digest)?;
+    let given = target.name.or_else(|| query.name.clone()).or_else(|| header_name(headers));
+    // curl declares everything that is not a file as a form.
+    let declared = content_type(headers)?.filter(|text| essence(text) != "application/x-www-form-urlencoded");
+    let before = target.blob.map(|blob| service.store.blob(blob)).transpose()?.flatten();
+    let before = before.as_ref().and_then(|record| record.winner()?.content.payload());
+    let (file_name, mut detector) = match &target.object {
+        Some(object) => (None, TypeDetector::new(declared, Some(base_name(&object.key)))?),
+        None => refuse_coding(headers).and_then(|()| named(file_name(given.as_deref())?, declared, before))?,
+    };
+
+    let length = content_length(headers).unwrap_or_default();
+    service.blobs.check_size(length)?;
+    let mut quota = UploadQuota::of(&auth::principal(request), service, length).await?;
+    let permit = service.blobs.admit(length).await?;
+    let patience = service.settings.patience;
+    let bytes = (&mut body).map_err(|error| body::cut(error, patience)).inspect_ok(|bytes| detector.read(bytes));
+    let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
+    drop(permit);
+    if !expected.is_met_by(stored.sha256) {
+        return Err(Error::Digest("SHA-256 digest".to_owned()));
+    }
+    quota.charge(service).await?;
+    if let Some(object) = &target.object {
+        service.buckets.make(&object.bucket).await?;
+    }
+    let written = service
+        .blobs
+        .publish(
+            target.blob,
+            vec![Arrived { stored, media_type: detector.media_type(), file_name, object: target.object }],
+            condition,
+            copies,
+        )
+        .await?;
+    Ok(answer(request, service, &written, query).await)
+}
+
+async fn form(request: &HttpRequest, service: &Service, query: &UploadQuery, body: Body) -> Result<HttpResponse, Error> {
+    let headers = request.headers();
+    let copies = query.copies()?;
+    service.check_copies(copies.wanted).await?;
+    refuse_partial(headers)?;
+    refuse_coding(headers)?;
+    let condition = condition(headers, service, None)?;
+    let expected = digests::expected(headers).map_err(bad_digest)?;
+    let patience = service.settings.patience;
+    // The length of a form is more than that of its files.
+    let mut quota = UploadQuota::of(&auth::principal(request), service, 0).await?;
+    let permit = service.blobs.admit(content_length(headers).unwrap_or_default()).await?;
+
+    let mut body = if expected.is_empty() { body } else { body.digested() };
+    let arrived = files(service, Multipart::new(headers, body.clone()), &mut quota).await?;
+    body::finish(&mut body, patience).await?;
+    if body.digest().is_some_and(|found| !expected.is_met_by(found)) {
+        return Err(Error::Digest("SHA-256 digest".to_owned()));
+    }
+    drop(permit);
+    if arrived.is_empty() {
+        return Err(Error::Invalid("no-file", "The form has no file: none of its parts has a file name.".to_owned()));
+    }
+    quota.charge(service).await?;
+    let written = service.blobs.publish(None, arrived, condition, copies).await?;
+    Ok(answer(request, service, &written, query).await)
+}
+
+/// Receives every file of a form; other fields are read and dropped.
+async fn files(service: &Service, mut form: Multipart, quota: &mut UploadQuota) -> Result<Vec<Arrived>, Error> {
+    let patience = service.settings.patience;
+    let mut arrived = Vec::new();
+    while let Some(mut field) = form.try_next().await.map_err(|error| body::bad_form(error, patience))? {
+        let Some(given) = part_name(&field) else {
+            while field.try_next().await.map_err(|error| body::bad_form(error, patience))?.is_some() {}
+            continue;
+        };
+        if arrived.len() == MAX_FILES {
+            return Err(Error::Invalid("too-many-files", format!("A form may have at most {MAX_FILES} files.")));
+        }
+        let expected = digests::expected(field.headers()).map_err(bad_digest)?;
+        let file_name = file_name(Some(&given))?;
+        // Browsers send this type for a file whose type they do not know.
+        let declared = content_type(field.headers())?.filter(|text| essence(text) != BYTES);
+        let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
+        let bytes = (&mut field).map_err(|error| body::bad_form(error, patience)).inspect_ok(|bytes| detector.read(bytes));
+        let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
+        if !expected.is_met_by(stored.sha256) {
+            return Err(Error::Digest("SHA-256 digest".to_owned()));
+        }
+        arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None });
+    }
+    Ok(arrived)
+}
+
+/// The file name of a part; `None` if it is no file. If nothing was chosen in a field, browsers send an empty name.
+fn part_name(field: &Field) -> Option<String> {
+    let disposition = field.content_disposition()?;
+    disposition_name(disposition).filter(|name| !name.is_empty())
+}
+
+async fn restore(
+    request: &HttpRequest,
+    service: &Service,
+    query: &UploadQuery,
+    mut body: Body,
+    blob: BlobId,
+    version: &str,
+) -> Result<HttpResponse, Error> {
+    let copies = query.copies()?;
+    service.check_copies(copies.wanted).await?;
+    let version = version.parse::<VersionId>()?;
+    let condition = condition(request.headers(), service, Some(blob))?;
+    let patience = service.settings.patience;
+    while let Some(chunk) = body.next().await {
+        if !chunk.map_err(|error| body::cut(error, patience))?.is_empty() {
+            return Err(Error::Invalid("unexpected-body", "from_version copies the bytes of that version; send no body.".to_owned()));
+        }
+    }
+    let written = service.blobs.restore(blob, version, &condition, copies).await?;
+    Ok(answer(request, service, &[written], query).await)
+}
+
+async fn answer(request: &HttpRequest, service: &Service, written: &[Written], query: &UploadQuery) -> HttpResponse {
+    if query.visible.is_some() {
+        join_all(written.iter().map(|written| service.blobs.make_visible(written.blob))).await;
+    }
+    let (origin, now) = (origin_of(request, &service.settings), (service.wall)());
+    let link_of = |written: &Written| link_of(&origin, written.blob, written.payload.as_ref());
+    let mut answer = if written.iter().any(|written| Some(written.copies) < query.copies) {
+        HttpResponse::Accepted()
+    } else if written.iter().all(|written| written.replaced) {
+        HttpResponse::Ok()
+    } else {
+        HttpResponse::Created()
+    };
+    answer.insert_header((header::VARY, "Accept")).insert_header((header::CACHE_CONTROL, "no-store"));
+    if let [written] = written {
+        let location = if written.blob.is_of_key() { link_of(written) } else { link(&origin, written.blob, None) };
+        answer.insert_header((header::LOCATION, location)).insert_header(("Version", written.version.to_string()));
+        if let Some(payload) = &written.payload {
+            answer.insert_header((header::ETAG, gossip_cdn_schema::headers::entity_tag(&payload.hash)));
+        }
+    }
+    let describe = |written: &Written| {
+        let mut described = Described::new(&origin, written.blob, written.version, written.payload.as_ref(), now);
+        described.copies = query.copies.map(|_| written.copies);
+        described
+    };
+    match (accept::form(request.headers()), written) {
+        (accept::Form::Json, [written]) => answer.json(describe(written)),
+        (accept::Form::Json, written) => answer.json(written.iter().map(describe).collect::<Vec<_>>()),
+        (accept::Form::Html, written) => page::uploaded(answer, &written.iter().map(describe).collect::<Vec<_>>()),
+        (accept::Form::Link, written) => {
+            let links: String = written.iter().map(|written| format!("{}\n", link_of(written))).collect();
+            answer.content_type("text/plain; charset=utf-8").body(links)
+        }
+    }
+}
+
+/// The preconditions. If one already fails, the client gets its answer before the body is read. The core checks them
+/// again, and the history decides.
+pub(crate) fn condition(headers: &HeaderMap, service: &Service, blob: Option<BlobId>) -> Result<Condition, Error> {
+    let condition = unchecked_condition(headers, service, blob)?;
+    condition.check()?;
+    Ok(condition)
+}
+
+/// The preconditions, with the name of the request if it has one.
+pub(crate) fn unchecked_condition(headers: &HeaderMap, service: &Service, blob: Option<BlobId>) -> Result<Condition, Error> {
+    let conditional = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name));
+    if !conditional {
+        return Ok(Condition::default());
+    }
+    let record = match blob {
+        Some(blob) => service.store.blob(blob)?,
+        None => None,
+    };
+    let winner = record.as_ref().and_then(|record| record.winner());
+    let winner = winner.and_then(|winner| winner.content.payload().map(|payload| (payload.hash, winner.stamp)));
+    let condition = conditional::of_write(headers, winner, (service.wall)()).map_err(|conditional::Malformed| {
+        Error::Invalid("bad-precondition", "If-Match and If-None-Match must be * or a list of entity tags in quotes.".to_owned())
+    })?;
+    let Some(name) = headers.get("idempotency-key") else { return Ok(condition) };
+    let name = name.to_str().ok().filter(|name| !name.is_empty());
+    Ok(condition.named(
+        name.ok_or_else(|| Error::Invalid("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned()))?,
+    ))
+}
+
+/// Refuses a body that is not a whole payload.
+fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
+    if headers.contains_key("tus-resumable") {
+        return Err(Error::Invalid("other-protocol", "This node does not support tus; upload with a plain PUT or POST.".to_owned()));
+    }
+    if headers.contains_key(header::CONTENT_RANGE) {
+        // RFC 9110 section 14.5: a server without partial writes must not take a part for the whole.
+        return Err(Error::Invalid("partial-upload", "Content-Range is not supported; upload the whole payload.".to_owned()));
+    }
+    Ok(())
+}
+
+/// Refuses a content coding, which only an object can keep.
+fn refuse_coding(headers: &HeaderMap) -> Result<(), Error> {
+    let codings = headers.get_all(header::CONTENT_ENCODING).flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    if codings.into_iter().all(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"identity")) { Ok(()) } else { Err(Error::ContentCoding) }
+}
+
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Error> {
+    let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(None) };
+    let text = value.to_str().map_err(|_| bad_media_type())?.trim();
+    Ok(if text.is_empty() { None } else { Some(text) })
+}
+
+fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Error {
+    Error::Invalid("bad-digest", format!("{field} must be written sha-256=:<base64 of 32 bytes>: (RFC 9530)."))
+}
+
+/// The name and type of a raw body. Those that the request does not give stay as they were, but a new name brings its
+/// own type.
+fn named(name: Option<String>, declared: Option<&str>, before: Option<&PayloadRecord>) -> Result<(Option<String>, TypeDetector), Error> {
+    Ok(match before {
+        Some(before) if name.is_none() && declared.is_none() => {
+            (before.file_name.clone(), TypeDetector::kept(&before.media_type, before.file_name.as_deref()))
+        }
+        before => {
+            let detector = TypeDetector::new(declared, name.as_deref())?;
+            (name.or_else(|| before?.file_name.clone()), detector)
+        }
+    })
+}
+
+fn file_name(given: Option<&str>) -> Result<Option<String>, Error> {
+    let name = given.and_then(clean_name);
+    if name.as_ref().is_some_and(|name| name.len() > MAX_TEXT) {
+        return Err(Error::Invalid("bad-file-name", format!("The file name is longer than {MAX_TEXT} bytes.")));
+    }
+    Ok(name)
+}
+
+/// The name in the request's own `Content-Disposition`; `None` if it cannot be read.
+fn header_name(headers: &HeaderMap) -> Option<String> {
+    disposition_name(&ContentDisposition::from_raw(headers.get(header::CONTENT_DISPOSITION)?).ok()?)
+}
+
+fn disposition_name(disposition: &ContentDisposition) -> Option<String> {
+    let extended = disposition.get_filename_ext().and_then(|name| String::from_utf8(name.value.clone()).ok());
+    extended.or_else(|| disposition.get_filename().map(ToOwned::to_owned))
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::http::header::{HeaderName, HeaderValue};
+
+    use super::*;
+
+    fn headers(lines: &[(HeaderName, &str)]) -> HeaderMap {
+        let mut map = HeaderMap::new();
+        for (name, value) in lines {
+            map.append(name.clone(), HeaderValue::from_str(value).unwrap());
+        }
+        map
+    }
+
+    #[test]
+    fn a_replacement_keeps_what_it_does_not_say() {
+        let (hash, sha256) = (gossip_cdn_protocol::ContentHash([0; 32]), gossip_cdn_protocol::Sha256Digest([0; 32]));
+        let before =
+            PayloadRecord { hash, sha256, size: 1, media_type: "video/webm".into(), file_name: Some("a.webm".into()), object: None };
+        let of = |name: Option<&str>, declared| {
+            let (name, detector) = named(name.map(Into::into), declared, Some(&before)).ok().unwrap();
+            (name.unwrap(), detector.media_type())
+        };
+        assert_eq!(of(None, None), ("a.webm".into(), "video/webm".into()));
+        assert_eq!(of(Some("b.png"), None), ("b.png".into(), "image/png".into()));
+        assert_eq!(of(None, Some("image/png")), ("a.webm".into(), "image/png".into()));
+    }
+
+    #[test]
+    fn a_disposition_names_the_file_in_either_form() {
+        let name = |value: &str| header_name(&headers(&[(header::CONTENT_DISPOSITION, value)]));
+        assert_eq!(name("attachment; filename=\"a b.txt\"").as_deref(), Some("a b.txt"));
+        assert_eq!(name("attachment; filename=\"_.txt\"; filename*=UTF-8''%C3%A9.txt").as_deref(), Some("é.txt"));
+        assert_eq!(name("inline"), None);
+        assert_eq!(file_name(Some(&"x".repeat(MAX_TEXT))).ok(), Some(Some("x".repeat(MAX_TEXT))));
+        assert!(file_name(Some(&"x".repeat(MAX_TEXT + 1))).is_err());
+    }
+
+    #[test]
+    fn parts_and_codings_are_refused() {
+        assert!(refuse_partial(&headers(&[])).is_ok());
+        assert!(refuse_coding(&headers(&[(header::CONTENT_ENCODING, "identity")])).is_ok());
+        assert!(refuse_coding(&headers(&[(header::CONTENT_ENCODING, "identity, gzip")])).is_err());
+        assert!(refuse_partial(&headers(&[(header::CONTENT_RANGE, "bytes 0-1/2")])).is_err());
+    }
+
+    #[test]
+    fn copies_and_timeout_are_bounded() {
+        let read = |copies, timeout| UploadQuery { name: None, copies, timeout, from_version: None, visible: None }.copies().ok();
+        assert_eq!(read(None, None).map(|copies| copies.wanted), Some(1));
+        assert_eq!(read(Some(3), Some(0.5)).map(|copies| copies.timeout), Some(Duration::from_millis(500)));
+        for (copies, timeout) in [(Some(0), None), (Some(usize::MAX), None), (None, Some(-1.0)), (None, Some(f64::NAN)), (None, Some(1e9))]
+        {
+            assert!(read(copies, timeout).is_none(), "{copies:?} {timeout:?}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The bucket or key that a request names. [`gossip_cdn_schema::keys`] lists the forms of its path.
+//!
+//! The node reads a path once, so the check of rights and the route cannot understand it differently.
+
+use actix_web::HttpRequest;
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::object::{BadObject, is_bucket_name};
+use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_schema::keys::split;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use percent_encoding::percent_decode_str;
+
+/// The key or folder that a request names.
+#[derive(Debug, Clone)]
+pub(crate) struct KeyPath {
+    pub(crate) owner: OwnerId,
+    pub(crate) bucket: String,
+    /// That of a folder is empty or ends in a slash.
+    pub(crate) key: String,
+}
+
+impl KeyPath {
+    /// Takes a key as a path has it.
+    pub(crate) fn new(owner: OwnerId, bucket: &str, escaped: &str) -> Result<Self, Error> {
+        let not_text = |_| Error::Invalid("bad-path", "A key must be text in UTF-8.".to_owned());
+        let key = percent_decode_str(escaped).decode_utf8().map_err(not_text)?.into_owned();
+        Ok(Self { owner, bucket: bucket_name(bucket)?.to_owned(), key })
+    }
+
+    /// Reads the path of a request; `None` if it leads into no bucket.
+    pub(crate) async fn of(request: &HttpRequest, service: &Service) -> Result<Option<Self>, Error> {
+        let Some((owner, bucket, key)) = split(request.path()) else { return Ok(None) };
+        let owner = match owner {
+            Some(name) => service.owner_named(name.to_owned()).await?,
+            None => service.buckets.owner,
+        };
+        Self::new(owner, bucket, key).map(Some)
+    }
+
+    /// Another key of the same bucket.
+    pub(crate) fn with_key(&self, key: String) -> Self {
+        Self { owner: self.owner, bucket: self.bucket.clone(), key }
+    }
+
+    pub(crate) fn id(&self) -> BlobId {
+        BlobId::of_key(self.owner, &self.bucket, &self.key)
+    }
+}
+
+/// Refuses a name that no bucket can have.
+pub(crate) fn bucket_name(name: &str) -> Result<&str, Error> {
+    if is_bucket_name(name) { Ok(name) } else { Err(Error::Invalid("bad-bucket", format!("Choose another name: {}.", BadObject::Bucket))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_schema::keys::path_of;
+
+    use super::*;
+
+    #[test]
+    fn a_path_leads_back_to_its_key() {
+        for (bucket, key) in [("assets", "css/a b+c%2F?#é"), ("blobs", "/a//b"), ("status", "")] {
+            let path = path_of(bucket, key);
+            let (_, name, escaped) = split(&path).unwrap();
+            let found = KeyPath::new(OwnerId::FOUNDER, name, escaped).unwrap();
+            assert_eq!((found.bucket.as_str(), found.key.as_str()), (bucket, key));
+        }
+        assert_eq!(split("/%7Eada/blobs/a"), Some((Some("ada"), "blobs", "a")));
+        for route in ["/", "/blobs/a", "/%62lobs/a", "/gossip/a", "/-/assets/a", "/-/buckets/abc", "/~a.txt"] {
+            assert_eq!(split(route), None, "{route}");
+        }
+    }
+}

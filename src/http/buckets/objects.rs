@@ -1,0 +1,123 @@
+//! The routes of keys. An object is a blob, so they lead to the uploads, downloads and deletes of blobs.
+
+use actix_web::guard::{self, GuardContext};
+use actix_web::http::header::HeaderMap;
+use actix_web::web::{self, Data, Payload, Query, ReqData};
+use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
+use gossip_cdn_protocol::object::Object;
+use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::keys::is_folder;
+use gossip_cdn_server::body::Body;
+use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_service::Error;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::objects;
+
+use crate::auth::{MayDelete, MayWrite};
+use crate::blobs::download::{self, DownloadQuery};
+use crate::blobs::upload::{self, UploadQuery};
+use crate::buckets::keys::KeyPath;
+use crate::errors::HttpError;
+use crate::errors::refuse_upload;
+use crate::site::{self, FolderQuery};
+
+/// The path of these routes in the OpenAPI description.
+pub(crate) const KEYED: &str = "/{bucket}/{key}";
+
+/// The parts of that path.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+#[expect(dead_code, reason = "it only describes the path, which `KeyPath` reads")]
+struct KeyParams {
+    /// The bucket's name. Write `-/buckets/NAME` if a route has that name, and `~OWNER/NAME` for a public bucket of
+    /// another owner.
+    bucket: String,
+    /// The key, with its slashes.
+    key: String,
+}
+
+fn names_a_key(request: &GuardContext<'_>) -> bool {
+    request.req_data().contains::<KeyPath>()
+}
+
+/// Downloads an object, or shows a folder: its `index.html`, or else a list.
+#[utoipa::path(tag = "buckets", params(KeyParams, DownloadQuery, FolderQuery),
+    responses((status = 200, description = "The payload; the Blob header has its GUID. Ranges and conditions work as for blobs", body = Vec<u8>, content_type = "*/*"),
+        (status = 302, description = "This is a folder, and its path ends in a slash"),
+        (status = 404, description = "A problem, or the bucket's 404.html"),
+        (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+#[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
+pub(crate) async fn read_object(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    read(request, path, service).await
+}
+
+/// The same for `/BUCKET` without a slash.
+pub(crate) fn read_bucket() -> Route {
+    web::route().guard(guard::Any(guard::Get()).or(guard::Head())).guard(guard::fn_guard(names_a_key)).to(read)
+}
+
+async fn read(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    site::answer(&request, &service, &path, Stage::Sandbox).await.map_err(download::shared)
+}
+
+/// Lets scripts of other origins send conditional requests and ranges.
+#[utoipa::path(tag = "buckets", params(KeyParams),
+    responses((status = 204, description = "The requests that pages of other origins may send")))]
+#[options("/{bucket}/{key:.*}", guard = "names_a_key")]
+pub(crate) async fn preflight_object() -> HttpResponse {
+    download::allowed()
+}
+
+/// Creates or replaces an object. The first one makes the bucket.
+///
+/// The object keeps Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires for its readers.
+#[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = 201, description = "Created", body = Described),
+        (status = 200, description = "Replaced", body = Described),
+        (status = 202, description = "Stored here, on fewer nodes than asked for", body = Described),
+        (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
+#[put("/{bucket}/{key:.*}", guard = "names_a_key")]
+pub(crate) async fn put_object(
+    _may: MayWrite,
+    request: HttpRequest,
+    path: ReqData<KeyPath>,
+    query: Query<UploadQuery>,
+    payload: Payload,
+    service: Data<Service>,
+) -> HttpResponse {
+    let body = Body::new(payload, service.settings.patience);
+    let answer = async {
+        let (object, blob) = (object(&path, request.headers())?, path.id());
+        upload::keyed(&request, &service, &query, body.clone(), blob, object).await
+    };
+    answer.await.unwrap_or_else(|error| refuse_upload(&request, error, body))
+}
+
+/// Deletes an object.
+#[utoipa::path(tag = "buckets", params(KeyParams),
+    responses((status = 204, description = "Deleted; the Version header names the tombstone"),
+        (status = 404, description = "Unknown", content_type = "application/problem+json"),
+        (status = 410, description = "Deleted already", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
+#[delete("/{bucket}/{key:.*}", guard = "names_a_key")]
+pub(crate) async fn delete_object(
+    _may: MayDelete,
+    request: HttpRequest,
+    path: ReqData<KeyPath>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    if path.key.is_empty() {
+        return Err(Error::Invalid("no-key", format!("This path has no key. DELETE /-/buckets/{} removes the bucket.", path.bucket)).into());
+    }
+    let answer = crate::blobs::delete::remove(&request, &service, path.id(), None).await;
+    answer.map_err(|error| HttpError::from(if matches!(error, Error::UnknownBlob) { Error::UnknownKey } else { error }))
+}
+
+/// The object that an upload describes.
+fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
+    if is_folder(&path.key) {
+        return Err(Error::Invalid("no-key", "This is the path of a folder: add the name of the file.".to_owned()));
+    }
+    objects::describe(&path.bucket, &path.key, headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
+}

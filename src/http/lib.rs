@@ -1,0 +1,240 @@
+//! The native HTTP API of a node, for browsers, curl and the command line.
+//!
+//! 1. The rules are in [`gossip_cdn_service`]. This crate translates between them and HTTP.
+//! 2. Only `errors` maps errors to statuses, and only `auth` reads credentials.
+//! 3. `/openapi.json` is generated from the registered routes ([`configure`]), so the two always match.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `blobs` | uploads, downloads, deletes and lists of blobs |
+//! | `buckets` | the same for keys, and the settings of buckets |
+//! | `site` | buckets as static web sites, with folder listings and zip archives |
+//! | `messages` | the message history, and its event stream |
+//! | `admin`, `page` | the routes for operators, and the web UI |
+//! | `syntax` | header fields: ranges, preconditions, digests, content negotiation |
+
+mod admin;
+mod auth;
+mod blobs;
+mod body;
+mod buckets;
+mod errors;
+mod links;
+mod messages;
+mod page;
+mod site;
+mod syntax;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::body::BoxBody;
+use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResponse};
+use actix_web::middleware::Next;
+use actix_web::web::{Data, ServiceConfig};
+use actix_web::{HttpMessage as _, HttpRequest};
+use gossip_cdn_schema::links::{blob_in, is_payload};
+use gossip_cdn_server::body::{Body, GivenUp};
+use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::stream::Stream;
+use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_server::{assets, endpoints, problem, request};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::Exposure;
+use gossip_cdn_store::Scrub;
+use prometheus_client::metrics::counter::Counter;
+use tokio::time::Instant;
+use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
+use utoipa_actix_web::OpenApiFactory;
+
+use self::admin::{admin_token, events, invitations, members, metrics, network, placement, scrub, status, tokens};
+use self::blobs::{delete, download, holders, list, upload, versions};
+use self::buckets::keys::KeyPath;
+use self::buckets::objects;
+pub use self::site::Site;
+use gossip_cdn_runtime::gossip::{self, Strangers};
+use gossip_cdn_runtime::peers::reports::Reports;
+
+/// The state that only this API needs. All workers share it.
+pub struct State {
+    /// Counts the senders of invalid peer messages.
+    pub strangers: Arc<Strangers>,
+    /// The open event streams.
+    pub streams: Streams,
+    /// Counts the uploads and messages that were aborted because they arrived too slowly.
+    bodies_stalled: Counter,
+    scrub: Scrub,
+    /// The status reports of other nodes.
+    reports: Reports,
+    zips: site::Zips,
+    started: Instant,
+}
+
+impl State {
+    /// The state of a node that starts now, and whose store has that scrub.
+    pub fn new(scrub: Scrub) -> Self {
+        let (strangers, streams, bodies_stalled, reports, zips) = Default::default();
+        Self { strangers, streams, bodies_stalled, scrub, reports, zips, started: Instant::now() }
+    }
+
+    fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {
+        request.app_data().ok_or_else(|| Error::internal("the application has no state"))
+    }
+}
+
+/// Shown to a client that asks for a path or a method that does not exist.
+const HINT: &str = "Uploads go to PUT /NAME, PUT /BUCKET/KEY or POST /blobs; /openapi.json describes every path.";
+
+/// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], the [`State`] and
+/// [`endpoints::Ready`] to its data, and [`problem::not_found`] as its default service.
+pub fn configure(config: &mut ServiceConfig) {
+    let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
+    mount(&mut routes);
+    let Routes { config, mut api } = routes;
+    config.app_data(Data::new(endpoints::Document::new(&api)));
+    // Almost any path accepts a PUT. Leave that out here, so that a mistyped /status gets 404 instead of 405.
+    api.paths.paths.remove(upload::NAMED);
+    api.paths.paths.remove(objects::KEYED);
+    let known = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);
+    config.app_data(Data::new(known)).app_data(Data::new(page::ASSETS));
+}
+
+fn mount(routes: &mut Routes<'_>) {
+    // Routes are tried in this order, and a route with a parameter costs a pattern match. So frequent routes come
+    // first.
+    routes.add(messages::say);
+    routes.add(page::page);
+    routes.add(list::list);
+    routes.add(upload::post);
+    routes.add(download::download);
+    routes.add(download::download_named);
+    routes.add(upload::put_unnamed);
+    routes.add(upload::put_named);
+    routes.add(download::preflight);
+    routes.add(upload::put);
+    routes.add(delete::delete);
+    routes.add(versions::versions);
+    routes.add(holders::holders);
+    routes.add(holders::qr);
+    // After `/versions`, `/holders` and `/qr`, which are never the name in a link.
+    routes.add(download::preflight_named);
+    routes.add(download::index);
+    routes.add(upload::replace_named);
+    routes.add(delete::delete_named);
+    routes.add(assets::asset);
+    routes.add(status::status);
+    routes.add(scrub::scrub);
+    routes.add(placement::placement);
+    routes.add(placement::change_placement);
+    routes.add(events::events);
+    routes.add(network::network);
+    routes.add(members::members);
+    routes.add(members::introduce);
+    routes.add(members::forget);
+    routes.add(invitations::invite);
+    routes.add(invitations::expel);
+    routes.add(invitations::expel_owner);
+    routes.add(invitations::back_up);
+    routes.add(admin_token::locate);
+    routes.add(tokens::issue);
+    routes.add(tokens::list_tokens);
+    routes.add(tokens::revoke);
+    routes.add(tokens::share);
+    routes.add(messages::list);
+    // Before `messages::one`, which takes any name.
+    routes.add(messages::stream::follow);
+    routes.add(messages::one);
+    routes.add(messages::adopt);
+    routes.add(metrics::metrics);
+    routes.add(endpoints::healthz);
+    routes.add(endpoints::readyz);
+    routes.add(endpoints::openapi);
+    routes.add(buckets::list_buckets);
+    routes.add(buckets::list_keys);
+    routes.add(buckets::make_bucket);
+    routes.add(buckets::change_bucket);
+    routes.add(buckets::remove_bucket);
+    // Last, so that a key never hides another route.
+    routes.add(objects::read_object);
+    routes.add(objects::put_object);
+    routes.add(objects::delete_object);
+    routes.add(objects::preflight_object);
+    // This only adds a slash. OpenAPI cannot describe it, because it takes it for `/{file_name}`.
+    routes.config.route("/{bucket}", objects::read_bucket());
+}
+
+fn info() -> Info {
+    let mut info = Info::new("Gossip CDN node", env!("CARGO_PKG_VERSION"));
+    info.description = Some("Blobs under GUIDs: upload to any node, download from every node. Errors are problems (RFC 9457).".to_owned());
+    info
+}
+
+/// Registers a route and describes it in one step.
+struct Routes<'a> {
+    config: &'a mut ServiceConfig,
+    api: OpenApi,
+}
+
+impl Routes<'_> {
+    fn add<F: HttpServiceFactory + OpenApiFactory + 'static>(&mut self, route: F) {
+        self.api.paths.merge(route.paths());
+        let mut schemas = Vec::new();
+        route.schemas(&mut schemas);
+        self.api.components.get_or_insert_with(Components::new).schemas.extend(schemas);
+        self.config.service(route);
+    }
+}
+
+/// Gives every connection a timeout for readers and a place for a body that is given up, and notes whether the
+/// connection is encrypted and whether the client is on this machine.
+///
+/// The server does not poll a body while its reader takes nothing, so the body cannot notice it. The system can, with
+/// the option `TCP_USER_TIMEOUT` (RFC 5482), which also ends a connection whose window stays shut.
+pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone + Send + 'static {
+    move |connection, data| {
+        data.insert(GivenUp::default());
+        gossip_cdn_server::transport::on_connect(connection, data);
+        #[cfg(target_os = "linux")]
+        {
+            let millis = u32::try_from(idle.as_millis()).unwrap_or(u32::MAX);
+            if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(connection.tcp(), millis) {
+                tracing::debug!(%error, "cannot set a timeout for readers");
+            }
+        }
+    }
+}
+
+/// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for payloads, whose own
+/// `HEAD` reads none.
+pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+    let is_payload = is_payload(request.path());
+    let exposure = match examine(request.request()).await {
+        Ok(exposure) => exposure,
+        Err(error) => {
+            let problem = if is_payload { download::shared(error) } else { errors::HttpError::from(error) };
+            let body = Body::new(request.extract::<actix_web::web::Payload>().await?, Patience::default());
+            request.conn_data::<GivenUp>().inspect(|given_up| given_up.hold(body));
+            return Ok(request.error_response(problem));
+        }
+    };
+    let is_payload = is_payload || request.extensions().contains::<KeyPath>();
+    let mut answer = if is_payload { next.call(request).await? } else { request::head_as_get(request, next).await? };
+    auth::confine(exposure, answer.headers_mut());
+    Ok(answer)
+}
+
+/// Checks the rights of a request, and notes for the routes which key or blob it names.
+async fn examine(request: &HttpRequest) -> Result<Exposure, Error> {
+    let service = auth::service_of(request)?;
+    let key = KeyPath::of(request, service).await?;
+    // This is the path as the router sees it: `/%62lobs` is `/blobs`.
+    let blob = blob_in(request.match_info().as_str())?;
+    let exposure = auth::admit(request, service, key.as_ref(), blob).await?;
+    if let Some(blob) = blob {
+        request.extensions_mut().insert(blob);
+    }
+    if let Some(key) = key {
+        request.extensions_mut().insert(key);
+    }
+    Ok(exposure)
+}

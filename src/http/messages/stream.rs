@@ -1,0 +1,97 @@
+//! The history as it grows: one server-sent event for each message delivered here.
+//!
+//! 1. Nothing is skipped or repeated. An event's id is its cursor, and a reader that comes back with `Last-Event-ID`
+//!    continues after it.
+//! 2. Messages are read from the store when the reader wants them, [`PAGE`] at a time. A reader that takes nothing for
+//!    ten seconds is dropped: its last event gives the reason and the cursor to continue with
+//!    ([`gossip_cdn_server::events`]). If it does not take that event either, its connection is cut like any other
+//!    ([`crate::on_connect`]).
+
+use std::collections::VecDeque;
+
+use actix_web::web::{Data, Query};
+use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::NodeId;
+use gossip_cdn_server::events::{Event, Next, Source};
+use gossip_cdn_service::Service;
+use gossip_cdn_store::Store;
+use serde::Deserialize;
+use tokio::sync::watch;
+
+use crate::State;
+use crate::auth::Watched;
+use crate::errors::HttpError;
+use crate::messages::{describe, index_of};
+
+/// Messages read from the store at a time. A stalled reader keeps them in memory, at most a megabyte.
+const PAGE: usize = 16;
+
+/// Where a stream begins.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Start {
+    /// A cursor; `0` is the beginning. By default the stream begins now. `Last-Event-ID` takes precedence.
+    after: Option<String>,
+}
+
+/// Sends every message delivered here, from now on or from a cursor on.
+#[utoipa::path(tag = "messages", params(Start, ("Last-Event-ID" = Option<String>, Header, description = "The cursor of the last event seen")),
+    responses((status = 200, description = "Events named message, with the data that a page of the history has. If a reader reads nothing \
+        for ten seconds, it gets the event dropped, with the reason and the id to continue after, and the stream ends.",
+        body = String, content_type = "text/event-stream"),
+        (status = 400, description = "Not a cursor, or one of another node", content_type = "application/problem+json")))]
+#[get("/messages/stream")]
+pub(crate) async fn follow(
+    request: HttpRequest,
+    start: Query<Start>,
+    service: Data<Service>,
+    state: Data<State>,
+) -> Result<HttpResponse, HttpError> {
+    let me = service.store.identity().id;
+    let seen = request.headers().get("last-event-id").and_then(|value| value.to_str().ok()).map(ToOwned::to_owned);
+    let after = match seen.or_else(|| start.after.clone()) {
+        Some(start) if start == "0" => 0,
+        Some(start) => index_of(&start, me)?,
+        None => service.driver.history().await?.map_or(0, |history| history.size().messages),
+    };
+    let history = Following { store: service.store.clone(), delivered: service.driver.delivered(), me, after, page: VecDeque::new() };
+    Ok(state.streams.open(Watched::new(history, &request, &service)))
+}
+
+/// The history after a cursor.
+struct Following {
+    /// Read without waiting for the disk, because a message counts as delivered only once it is durable.
+    store: Store,
+    delivered: watch::Receiver<u64>,
+    me: NodeId,
+    after: u64,
+    page: VecDeque<Event>,
+}
+
+impl Source for Following {
+    async fn next(&mut self) -> Next {
+        loop {
+            if let Some(event) = self.page.pop_front() {
+                return Next::Event(event);
+            }
+            self.delivered.mark_unchanged();
+            let read = self.store.history().and_then(|history| history.map_or(Ok(vec![]), |history| history.page(self.after, PAGE)));
+            let Ok(read) = read else { return Next::Over };
+            if read.is_empty() && self.delivered.changed().await.is_err() {
+                // The node is stopping.
+                return Next::Over;
+            }
+            for (place, message) in read {
+                self.after = place.index;
+                if message.is_internal() {
+                    // A long run of these must not hold up the worker.
+                    tokio::task::coop::consume_budget().await;
+                    continue;
+                }
+                let message = describe(message, Some(place), self.me);
+                let data = serde_json::to_string(&message).unwrap_or_default();
+                self.page.push_back(Event { id: message.cursor, name: "message", data });
+            }
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Parsers and formatters for HTTP header fields. They do no I/O.
+
+pub(crate) mod accept;
+pub(crate) mod byteranges;
+pub(crate) mod conditional;
+pub(crate) mod digests;
+pub(crate) mod disposition;
+pub(crate) mod range;

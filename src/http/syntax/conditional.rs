@@ -1,0 +1,272 @@
+//! Preconditions (RFC 9110 section 13). The status 412 says that one does not hold: the blob is not what the client
+//! expects.
+//!
+//! 1. An entity tag is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. Every other tag is valid, but matches nothing.
+//! 2. `If-Match` and `If-Range` compare strongly, so a weak tag never matches; `If-None-Match` compares weakly.
+//! 3. If tags cannot be read, a write gets 400. A read gets 412 for `If-Match`, and ignores `If-None-Match`. A date
+//!    that cannot be read is ignored.
+//!
+//! The message history decides a write with a precondition (compare-and-swap in the core), so no other conditional write
+//! can come in between, at any node.
+
+use std::time::SystemTime;
+
+use actix_web::http::header::{self, HeaderMap, HeaderName};
+use gossip_cdn_protocol::{ContentHash, Record, Stamp, WallTime};
+use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_service::blobs::Condition;
+use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome, last_modified};
+
+/// A precondition that breaks the grammar.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Malformed;
+
+/// Entity tags of a precondition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Tags {
+    /// `*`: any live winner.
+    Any,
+    /// One of these: the first 16 bytes of the hash.
+    Of(Vec<[u8; 16]>),
+}
+
+impl Tags {
+    /// Whether a winner with that hash matches; `None` is an unknown or deleted blob.
+    fn matches(&self, winner: Option<ContentHash>) -> bool {
+        match (self, winner) {
+            (_, None) => false,
+            (Self::Any, Some(_)) => true,
+            (Self::Of(tags), Some(hash)) => tags.contains(&hash.tag()),
+        }
+    }
+}
+
+/// The preconditions of a write, checked in the order of RFC 9110 section 13.2.2. `Malformed` refuses the write.
+///
+/// `If-Unmodified-Since` becomes a condition on the winner seen now, so that it too is checked in one step with the
+/// write. If that winner is newer than the date, no winner meets the condition.
+pub(crate) fn of_write(headers: &HeaderMap, winner: Option<(ContentHash, Stamp)>, now: WallTime) -> Result<Condition, Malformed> {
+    let if_match = tags(headers, &header::IF_MATCH, Comparison::Strong)?;
+    let if_none_match = tags(headers, &header::IF_NONE_MATCH, Comparison::Weak)?;
+    let unmodified = || {
+        let since = date(headers, &header::IF_UNMODIFIED_SINCE)?;
+        let (hash, stamp) = winner?;
+        Some(Tags::Of(if last_modified(stamp, now) <= since { vec![hash.tag()] } else { Vec::new() }))
+    };
+    let if_match = if_match.or_else(unmodified);
+    Ok(Condition::new(winner.map(|(hash, _)| hash), move |winner| {
+        if_match.as_ref().is_none_or(|tags| tags.matches(winner)) && if_none_match.as_ref().is_none_or(|tags| !tags.matches(winner))
+    }))
+}
+
+/// Checks the preconditions of a read in the order of RFC 9110 section 13.2.2.
+pub(crate) fn of_read(headers: &HeaderMap, hash: ContentHash, stamp: Stamp, now: WallTime) -> ReadOutcome {
+    // A malformed header matches nothing.
+    let matches = |name, comparison| tags(headers, name, comparison).map_or(Some(false), |tags| tags.map(|tags| tags.matches(Some(hash))));
+    let conditions = ReadConditions {
+        if_match: matches(&header::IF_MATCH, Comparison::Strong),
+        if_none_match: matches(&header::IF_NONE_MATCH, Comparison::Weak),
+        if_unmodified_since: date(headers, &header::IF_UNMODIFIED_SINCE),
+        if_modified_since: date(headers, &header::IF_MODIFIED_SINCE),
+    };
+    conditions.evaluate(stamp, now)
+}
+
+/// The date of a blob's winner if it is a strong validator (RFC 9110 section 8.8.2.2): no other version known here has
+/// that date, and none will.
+pub(crate) fn strong_date(record: &Record, now: WallTime) -> Option<SystemTime> {
+    let [only] = record.versions() else { return None };
+    let is_over = only.stamp.wall().0 / 1000 < now.0 / 1000;
+    (is_over && only.has_own_second()).then(|| last_modified(only.stamp, now))
+}
+
+/// Whether a `Range` applies: the part that the client has is of this payload. `dated` is the payload's
+/// [`strong_date`].
+pub(crate) fn if_range_holds(headers: &HeaderMap, hash: ContentHash, dated: Option<SystemTime>) -> bool {
+    let Some(value) = headers.get(header::IF_RANGE) else { return true };
+    value.to_str().is_ok_and(|value| value.trim() == entity_tag(&hash)) || dated.is_some() && date(headers, &header::IF_RANGE) == dated
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Strong,
+    Weak,
+}
+
+fn date(headers: &HeaderMap, name: &HeaderName) -> Option<SystemTime> {
+    httpdate::parse_http_date(headers.get(name)?.to_str().ok()?).ok()
+}
+
+fn tags(headers: &HeaderMap, name: &HeaderName, comparison: Comparison) -> Result<Option<Tags>, Malformed> {
+    let mut lines = headers.get_all(name).peekable();
+    if lines.peek().is_none() {
+        return Ok(None);
+    }
+    let mut list = Vec::new();
+    let mut stars = 0;
+    let mut others = 0;
+    for line in lines {
+        let mut rest = line.to_str().map_err(|_| Malformed)?.trim();
+        while !rest.is_empty() {
+            if let Some(behind) = rest.strip_prefix('*') {
+                stars += 1;
+                rest = next_element(behind)?;
+                continue;
+            }
+            let (tag, weak, behind) = one_tag(rest)?;
+            others += 1;
+            if !(weak && comparison == Comparison::Strong) {
+                list.extend(own_tag(tag));
+            }
+            rest = next_element(behind)?;
+        }
+    }
+    match (stars, others) {
+        (1, 0) => Ok(Some(Tags::Any)),
+        (0, 1..) => Ok(Some(Tags::Of(list))),
+        _ => Err(Malformed),
+    }
+}
+
+/// Splits `"tag"` or `W/"tag"` off the front.
+fn one_tag(text: &str) -> Result<(&str, bool, &str), Malformed> {
+    let (weak, quoted) = text.strip_prefix("W/").map_or((false, text), |quoted| (true, quoted));
+    let (tag, behind) = quoted.strip_prefix('"').and_then(|open| open.split_once('"')).ok_or(Malformed)?;
+    Ok((tag, weak, behind))
+}
+
+/// What follows the comma, or nothing.
+fn next_element(text: &str) -> Result<&str, Malformed> {
+    let text = text.trim_start();
+    if text.is_empty() {
+        return Ok(text);
+    }
+    // Empty elements are allowed: `"a", , "b"`.
+    text.strip_prefix(',').map(|rest| rest.trim_start_matches([',', ' ', '\t'])).ok_or(Malformed)
+}
+
+fn own_tag(tag: &str) -> Option<[u8; 16]> {
+    let digits = tag.strip_prefix("b3-").filter(|digits| digits.len() == 32)?;
+    // Lower case only: a tag has one spelling, and comparison is octet by octet.
+    let lower = digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    if lower { u128::from_str_radix(digits, 16).ok().map(u128::to_be_bytes) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use actix_web::http::header::HeaderValue;
+    use gossip_cdn_protocol::{Content, NodeId, VectorClock, Version};
+
+    use super::*;
+
+    fn headers(lines: &[(HeaderName, &str)]) -> HeaderMap {
+        let mut map = HeaderMap::new();
+        for (name, value) in lines {
+            map.append(name.clone(), HeaderValue::from_str(value).unwrap());
+        }
+        map
+    }
+
+    fn hash() -> ContentHash {
+        ContentHash::of(b"x")
+    }
+
+    fn stamp() -> Stamp {
+        // Sun, 06 Nov 1994 08:49:37 GMT and a half second.
+        Stamp::at(WallTime(784_111_777_500))
+    }
+
+    const LATER: WallTime = WallTime(784_111_778_000);
+    const THEN: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
+    const BEFORE: &str = "Sun, 06 Nov 1994 08:49:36 GMT";
+
+    #[test]
+    fn the_entity_tag_is_the_first_half_of_the_hash_and_is_found_again() {
+        let tag = entity_tag(&hash());
+        assert_eq!(tag.len(), 37);
+        let map = headers(&[(header::IF_MATCH, &tag)]);
+        assert_eq!(tags(&map, &header::IF_MATCH, Comparison::Strong), Ok(Some(Tags::Of(vec![hash().tag()]))));
+    }
+
+    #[test]
+    fn lists_weak_tags_and_commas_inside_tags_are_read() {
+        let tag = entity_tag(&hash());
+        let map = headers(&[(header::IF_NONE_MATCH, &format!("\"a,b\", , W/{tag} ,\"\""))]);
+        assert_eq!(tags(&map, &header::IF_NONE_MATCH, Comparison::Weak), Ok(Some(Tags::Of(vec![hash().tag()]))));
+        assert_eq!(tags(&map, &header::IF_NONE_MATCH, Comparison::Strong), Ok(Some(Tags::Of(vec![]))), "weak is not strong");
+        for malformed in ["", "*, *", "*, \"a\"", "a", "\"a", "\"a\" \"b\"", "W/", "w/\"a\""] {
+            let map = headers(&[(header::IF_MATCH, malformed)]);
+            assert_eq!(tags(&map, &header::IF_MATCH, Comparison::Strong), Err(Malformed), "{malformed}");
+        }
+    }
+
+    #[test]
+    fn reads_are_judged_in_the_order_of_the_rfc() {
+        let tag = entity_tag(&hash());
+        let judge = |lines: &[(HeaderName, &str)]| of_read(&headers(lines), hash(), stamp(), LATER);
+        assert_eq!(judge(&[]), ReadOutcome::Proceed);
+        assert_eq!(judge(&[(header::IF_NONE_MATCH, &tag)]), ReadOutcome::NotModified);
+        assert_eq!(judge(&[(header::IF_NONE_MATCH, "*")]), ReadOutcome::NotModified);
+        assert_eq!(judge(&[(header::IF_NONE_MATCH, "\"b3-other\"")]), ReadOutcome::Proceed);
+        assert_eq!(judge(&[(header::IF_MATCH, "\"x\""), (header::IF_NONE_MATCH, &tag)]), ReadOutcome::Failed, "If-Match comes first");
+        assert_eq!(
+            judge(&[(header::IF_MATCH, &tag), (header::IF_UNMODIFIED_SINCE, BEFORE)]),
+            ReadOutcome::Proceed,
+            "the tag outranks the date"
+        );
+        assert_eq!(judge(&[(header::IF_UNMODIFIED_SINCE, BEFORE)]), ReadOutcome::Failed);
+        assert_eq!(judge(&[(header::IF_UNMODIFIED_SINCE, THEN)]), ReadOutcome::Proceed);
+        assert_eq!(judge(&[(header::IF_MODIFIED_SINCE, THEN)]), ReadOutcome::NotModified);
+        assert_eq!(judge(&[(header::IF_MODIFIED_SINCE, BEFORE)]), ReadOutcome::Proceed);
+        assert_eq!(judge(&[(header::IF_MODIFIED_SINCE, "yesterday")]), ReadOutcome::Proceed, "not a date: ignored");
+        assert_eq!(judge(&[(header::IF_NONE_MATCH, "\"x\""), (header::IF_MODIFIED_SINCE, THEN)]), ReadOutcome::Proceed);
+        assert_eq!(judge(&[(header::IF_MATCH, "nonsense")]), ReadOutcome::Failed);
+        assert_eq!(judge(&[(header::IF_NONE_MATCH, "nonsense")]), ReadOutcome::Proceed);
+    }
+
+    #[test]
+    fn a_date_proves_nothing_before_its_second_is_over() {
+        let judge = |now| of_read(&headers(&[(header::IF_MODIFIED_SINCE, THEN)]), hash(), stamp(), now);
+        assert_eq!(judge(WallTime(784_111_777_900)), ReadOutcome::Proceed, "another write may follow");
+        assert_eq!(judge(WallTime(784_111_777_000)), ReadOutcome::Proceed, "the clock of another node is ahead");
+        assert_eq!(judge(LATER), ReadOutcome::NotModified);
+        let now = WallTime(784_111_000_000);
+        assert_eq!(last_modified(stamp(), now), SystemTime::UNIX_EPOCH + Duration::from_secs(784_111_000), "never in the future");
+    }
+
+    #[test]
+    fn a_date_on_a_write_becomes_a_demand_for_the_winner_seen() {
+        let map = |date| headers(&[(header::IF_UNMODIFIED_SINCE, date)]);
+        let winner = Some((hash(), stamp()));
+        let holds = |date, winner| of_write(&map(date), winner, LATER).unwrap().check().is_ok();
+        assert!(holds(THEN, winner) && !holds(BEFORE, winner));
+        assert!(holds(BEFORE, None), "a blob never written has no date");
+        assert!(of_write(&headers(&[(header::IF_NONE_MATCH, "\"")]), None, LATER).is_err());
+    }
+
+    #[test]
+    fn if_range_takes_the_strong_tag_and_a_date_that_is_one() {
+        let tag = entity_tag(&hash());
+        let holds = |value: &str| if_range_holds(&headers(&[(header::IF_RANGE, value)]), hash(), None);
+        assert!(if_range_holds(&HeaderMap::new(), hash(), None));
+        assert!(holds(&tag));
+        assert!(!holds(&format!("W/{tag}")) && !holds(THEN) && !holds("*") && !holds("\"x\""));
+        let dated = |value: &str| if_range_holds(&headers(&[(header::IF_RANGE, value)]), hash(), Some(last_modified(stamp(), LATER)));
+        assert!(dated(THEN) && dated(&tag) && !dated(BEFORE) && !dated("\"x\""));
+    }
+
+    #[test]
+    fn a_date_is_strong_once_its_second_is_over_and_while_one_version_lives() {
+        let version = |origin: u8| {
+            let (origin, stamp) = (NodeId::from_public_key(&[origin; 32]), stamp());
+            let clock = VectorClock::from_iter([(origin, stamp)]);
+            Version { stamp, origin, content: Content::Tombstone, clock, more: Default::default() }
+        };
+        let one = Record::from(vec![version(1)]);
+        assert_eq!(strong_date(&one, LATER), Some(last_modified(stamp(), LATER)));
+        assert_eq!(strong_date(&one, WallTime(784_111_777_900)), None);
+        assert_eq!(strong_date(&Record::from(vec![version(1), version(2)]), LATER), None);
+    }
+}

@@ -1,0 +1,92 @@
+//! Multipart uploads that began at other nodes, as they do behind a load balancer.
+//!
+//! This node admits the request, and then passes it on unchanged, like a proxy. The other node checks the client's
+//! signature itself. Requests go only to nodes of the same owner, and only one step.
+
+use std::time::Duration;
+
+use actix_web::HttpResponse;
+use actix_web::body::{BodyStream, BoxBody, SizedStream};
+use actix_web::http::header;
+use actix_web::web::Bytes;
+use futures_util::{StreamExt as _, stream};
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::io::Target;
+use gossip_cdn_runtime::gossip;
+use gossip_cdn_service::multipart::{UploadId, upload_error};
+
+use super::Call;
+use super::errors::{Failure, failure};
+
+/// How long the other node may take for a request. It may have to join many gigabytes.
+const PATIENCE: Duration = Duration::from_hours(1);
+/// How long it may take for its list of uploads.
+const LIST_PATIENCE: Duration = Duration::from_secs(5);
+/// How often to check meanwhile that it is alive.
+const LOOK: Duration = Duration::from_secs(1);
+/// So many nodes are asked for their lists at once.
+const ASKED_AT_ONCE: usize = 16;
+/// Largest answer, in bytes: a list of all uploads of a node fits.
+const MAX_ANSWER: usize = 32 << 20;
+
+/// The key of an upload, its id, and when it began.
+type ListedUpload = (String, String, WallTime);
+
+/// Passes the request on if the upload is at another node. The call then has its answer, and the failure stops `s3s`.
+pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), Failure> {
+    let node = UploadId::read(id)?.node;
+    if node == call.service.store.identity().id || gossip::caller_of(&call.request).is_some() {
+        return Ok(());
+    }
+    let _permit = call.service.blobs.admit(0).await?;
+    if let Some(target) = call.service.own_nodes(Some(node)).await?.pop() {
+        let body = match call.header("content-length").and_then(|length| length.parse().ok()) {
+            Some(length) => BoxBody::new(SizedStream::new(length, call.body.clone())),
+            None if call.header("transfer-encoding").is_some() => BoxBody::new(BodyStream::new(call.body.clone())),
+            None => BoxBody::new(()),
+        };
+        let death = async {
+            while call.service.own_nodes(Some(node)).await.is_ok_and(|live| !live.is_empty()) {
+                tokio::time::sleep(LOOK).await;
+            }
+        };
+        tokio::select! {
+            answer = ask(call, target, body, PATIENCE) => call.answer.set(answer.map(HttpResponse::map_into_boxed_body)),
+            () = death => {}
+        }
+    }
+    Err(failure!(ServiceUnavailable, "The node {node} has this upload and does not answer. Try again, or begin a new upload."))
+}
+
+/// The uploads under a prefix, at this node and at all that answer. A node that asks gets those of this one, as JSON.
+pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<Vec<ListedUpload>, Failure> {
+    let (node, mut uploads) = (call.service.store.identity().id, Vec::new());
+    for upload in call.service.store.multiparts().await.map_err(upload_error)? {
+        // An upload may end meanwhile.
+        let plan = upload.plan().await.ok().filter(|plan| plan.object.bucket == bucket && plan.object.key.starts_with(prefix));
+        uploads.extend(plan.map(|plan| (plan.object.key, UploadId { upload: upload.id, node }.to_string(), plan.begun)));
+    }
+    if gossip::caller_of(&call.request).is_some() {
+        call.answer.set(Some(HttpResponse::Ok().json(&uploads)));
+        return Ok(uploads);
+    }
+    let asked = stream::iter(call.service.own_nodes(None).await?).map(|target| ask(call, target, BoxBody::new(()), LIST_PATIENCE));
+    let mut answers = asked.buffer_unordered(ASKED_AT_ONCE);
+    while let Some(answer) = answers.next().await {
+        let theirs: Vec<ListedUpload> = answer.and_then(|answer| serde_json::from_slice(answer.body()).ok()).unwrap_or_default();
+        uploads.extend(theirs.into_iter().map(|(key, id, begun)| (key, id, begun.min(call.now()))));
+    }
+    Ok(uploads)
+}
+
+async fn ask(call: &Call, target: Target, body: BoxBody, patience: Duration) -> Option<HttpResponse<Bytes>> {
+    let request = call.service.peers.passed_on(call.service.store.identity().id, &target, call.request.head());
+    let asking = async {
+        let mut theirs = request.timeout(patience).send_body(body).await.inspect_err(|error| tracing::debug!("no answer: {error}")).ok()?;
+        let mut answer = HttpResponse::with_body(theirs.status(), theirs.body().limit(MAX_ANSWER).await.ok()?);
+        *answer.headers_mut() = theirs.headers().clone();
+        answer.headers_mut().remove(header::CONNECTION);
+        Some(answer)
+    };
+    tokio::time::timeout(patience, asking).await.ok()?
+}

@@ -1,0 +1,149 @@
+//! The S3-compatible API, on the node's own port.
+//!
+//! The crate `s3s` parses requests, checks their signatures (SigV4 and SigV2) and writes XML. This crate translates its
+//! calls to those of [`gossip_cdn_service`].
+//!
+//! 1. A request is for this API if it looks like an S3 request, whatever its path: see [`is_s3`].
+//! 2. The status is sent when the work is done. Amazon S3 may send 200 and then an error, which some clients overlook.
+//! 3. An unsupported operation gets 501, and so does an unsupported option such as encryption.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `bridge`, `frames` | from actix-web to `s3s` and back |
+//! | `validation`, `access` | which requests are accepted; which rights they need |
+//! | `buckets`, `list` | buckets, and lists of their keys |
+//! | `read`, `write`, `conditions`, `checksums` | objects |
+//! | `multipart`, `completion`, `layout`, `forward` | multipart uploads, here and at other nodes |
+//! | `errors` | the error codes of S3 |
+
+mod access;
+mod bridge;
+mod buckets;
+mod checksums;
+mod completion;
+mod conditions;
+mod errors;
+mod forward;
+mod frames;
+mod layout;
+mod list;
+mod multipart;
+mod read;
+mod validation;
+mod write;
+
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
+use std::time::{Duration, SystemTime};
+
+use actix_web::web::Data;
+use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_server::body::Body;
+use gossip_cdn_server::guard::Guards;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::{AccessKey, Principal};
+use s3s::dto::{self, Timestamp};
+use s3s::{S3Request, S3Response, S3Result};
+use send_wrapper::SendWrapper;
+
+pub use self::bridge::serve;
+use self::errors::Failure;
+pub use self::validation::is_s3;
+
+/// The region that the node names. Clients may sign for any.
+const REGION: &str = "gossip";
+
+type Answer<T> = Result<S3Response<T>, Failure>;
+
+/// One request, and what the node has found out about it.
+struct Call {
+    request: HttpRequest,
+    /// The names and values in its query, decoded.
+    parameters: Vec<(String, String)>,
+    body: Body,
+    service: Data<Service>,
+    guards: Data<Guards>,
+    /// The access key that the request names.
+    access_key: OnceCell<AccessKey>,
+    /// The sender: anonymous until its signature has been checked.
+    principal: Cell<Principal>,
+    /// Whether the page that sent it may read the answer, whatever its origin.
+    is_shared: Cell<bool>,
+    /// Bytes of the body that `s3s` has taken and not passed on.
+    buffered: Cell<usize>,
+    /// An answer that replaces that of `s3s`.
+    answer: Cell<Option<HttpResponse>>,
+}
+
+/// A call as `s3s` sees it. That crate demands `Send`, but starts no task, so everything stays on the server's thread.
+#[derive(Clone)]
+struct Door(SendWrapper<Rc<Call>>);
+
+macro_rules! operations {
+    ($($module:ident::$name:ident($input:ident) -> $output:ident;)*) => {
+        #[async_trait::async_trait]
+        impl s3s::S3 for Door {
+            $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
+                SendWrapper::new(Box::pin($module::$name(&self.0, request))).await.map_err(|failure| self.0.named(failure))
+            })*
+        }
+    };
+}
+
+operations! {
+    buckets::list_buckets(ListBucketsInput) -> ListBucketsOutput;
+    buckets::create_bucket(CreateBucketInput) -> CreateBucketOutput;
+    buckets::head_bucket(HeadBucketInput) -> HeadBucketOutput;
+    buckets::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
+    buckets::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
+    buckets::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
+    buckets::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
+    buckets::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput;
+    buckets::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
+    buckets::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
+    buckets::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
+    list::list_objects(ListObjectsInput) -> ListObjectsOutput;
+    list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
+    list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
+    list::list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput;
+    read::get_object(GetObjectInput) -> GetObjectOutput;
+    read::head_object(HeadObjectInput) -> HeadObjectOutput;
+    read::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput;
+    read::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
+    write::put_object(PutObjectInput) -> PutObjectOutput;
+    write::copy_object(CopyObjectInput) -> CopyObjectOutput;
+    write::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
+    write::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
+    multipart::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput;
+    multipart::upload_part(UploadPartInput) -> UploadPartOutput;
+    multipart::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;
+    multipart::list_parts(ListPartsInput) -> ListPartsOutput;
+    multipart::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput;
+    completion::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
+}
+
+impl Call {
+    /// A header of the request, if it is text.
+    fn header(&self, name: &str) -> Option<&str> {
+        str::from_utf8(self.request.headers().get(name)?.as_bytes()).ok()
+    }
+
+    /// A parameter of the request's query, decoded.
+    fn parameter(&self, name: &str) -> Option<&str> {
+        self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+    }
+
+    fn now(&self) -> WallTime {
+        (self.service.wall)()
+    }
+}
+
+/// A time in whole seconds, so that lists and headers agree.
+fn seconds(time: WallTime) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(time.0 / 1000)
+}
+
+fn timestamp(time: WallTime) -> Option<Timestamp> {
+    Some(seconds(time).into())
+}

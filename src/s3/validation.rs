@@ -1,0 +1,115 @@
+//! Which requests are for the S3 API, and which of them the node refuses before `s3s` reads them.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use actix_web::HttpRequest;
+use actix_web::http::{Method, header};
+
+use super::errors::{Failure, failure};
+use super::{Call, seconds};
+
+/// Parameters that only S3 clients send.
+const PARAMETERS: [&str; 7] = ["X-Amz-Signature", "AWSAccessKeyId", "list-type", "location", "uploads", "uploadId", "x-id"];
+/// The beginnings of headers that ask for something that a node does not do. A client must not believe that it was done.
+const UNMET: [&str; 4] = ["x-amz-server-side-encryption", "x-amz-copy-source-server-side", "x-amz-object-lock-", "x-amz-write-offset"];
+/// The beginnings of the parameters that a plain write or delete may have, in lower case.
+const PLAIN: [&str; 7] = ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];
+/// How far the date of a signed request may be from this node's clock, as in S3.
+const MAX_SKEW: Duration = Duration::from_mins(15);
+/// Longest life of a presigned URL of version 4, in seconds, as in S3.
+const MAX_PRESIGNED: u64 = 7 * 24 * 3600;
+
+/// The parameters of a query, decoded as `s3s` decodes them.
+pub(super) fn parameters(request: &HttpRequest) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+    form_urlencoded::parse(request.query_string().as_bytes())
+}
+
+/// Whether an S3 client sent the request, or a browser that is about to send one.
+pub fn is_s3(request: &HttpRequest) -> bool {
+    // CloudFront adds `x-amz-cf-id` to the requests of all clients, and `x-amz-meta-` is for plain uploads too.
+    let is_amz = |name: &str| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && !name.starts_with("x-amz-meta-");
+    let has_header = request.headers().iter().any(|(name, value)| match name.as_str() {
+        "authorization" => value.as_bytes().starts_with(b"AWS"),
+        "access-control-request-headers" => value.to_str().is_ok_and(|names| names.contains("x-amz-")),
+        name => is_amz(name) || name == "amz-sdk-invocation-id",
+    });
+    has_header || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
+}
+
+/// Refuses what the node does not do, and signatures that do not cover enough.
+pub(super) fn validate(call: &Call) -> Result<(), Failure> {
+    let headers = call.request.headers();
+    if let Some(name) = ["content-type", "date", "x-amz-date"].into_iter().find(|name| headers.get_all(*name).count() > 1) {
+        return Err(failure!(InvalidArgument, "A request may have only one header {name}."));
+    }
+    if let Some((name, _)) =
+        headers.iter().find(|(name, value)| name.as_str().starts_with("x-amz-") && str::from_utf8(value.as_bytes()).is_err())
+    {
+        return Err(failure!(InvalidArgument, "The value of {name} is not UTF-8."));
+    }
+    let is_form = || call.header("content-type").is_some_and(|text| text.to_ascii_lowercase().contains("multipart/form-data"));
+    if call.request.method() == Method::POST && is_form() {
+        return Err(failure!(NotImplemented, "This node takes no POST forms. Use a presigned PUT."));
+    }
+    let mut names = headers.keys().map(|name| name.as_str()).chain(call.parameters.iter().map(|(name, _)| name.as_str()));
+    names.find(|name| UNMET.iter().any(|start| name.starts_with(start))).map_or_else(|| check_signature(call), |name| Err(unmet(name)))
+}
+
+/// Refuses a plain write or delete with an unknown parameter. It stands for an operation that `s3s` does not know.
+pub(super) fn check_plain(call: &Call) -> Result<(), Failure> {
+    let is_plain = |name: &str| PLAIN.iter().any(|start| name.starts_with(start)) && !name.ends_with("-source");
+    call.parameters.iter().find(|(name, _)| !is_plain(&name.to_ascii_lowercase())).map_or(Ok(()), |(name, _)| Err(unmet(name)))
+}
+
+fn unmet(name: &str) -> Failure {
+    failure!(NotImplemented, "This node does not do what {name:?} asks for; nothing was changed.")
+}
+
+fn check_signature(call: &Call) -> Result<(), Failure> {
+    let headers = call.request.headers();
+    let (in_query_2, in_query_4) = (call.parameter("Signature").is_some(), call.parameter("X-Amz-Signature").is_some());
+    if headers.get_all(header::AUTHORIZATION).count() + usize::from(in_query_2) + usize::from(in_query_4) > 1 {
+        return Err(failure!(InvalidArgument, "A request may have only one signature."));
+    }
+    match call.header("authorization") {
+        Some(text) if text.starts_with("AWS ") => check_date(call),
+        Some(text) => match text.split("SignedHeaders=").collect::<Vec<_>>()[..] {
+            [_, rest] => check_signed(call, rest.split(',').next().unwrap_or_default()),
+            _ => Err(failure!(AuthorizationHeaderMalformed, "Authorization must be an AWS signature of version 2 or 4.")),
+        },
+        None if in_query_4 => {
+            let life = call.parameter("X-Amz-Expires").and_then(|life| life.parse().ok()).filter(|life| (1..=MAX_PRESIGNED).contains(life));
+            life.ok_or_else(|| failure!(AccessDenied, "A presigned URL must last between a second and a week."))?;
+            check_signed(call, call.parameter("X-Amz-SignedHeaders").unwrap_or_default())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that a signature of version 4 covers all of S3's headers.
+fn check_signed(call: &Call, signed: &str) -> Result<(), Failure> {
+    let mut covered = BTreeSet::new();
+    if !signed.split(';').all(|name| covered.insert(name)) {
+        return Err(failure!(AuthorizationHeaderMalformed, "A signature may name each header only once."));
+    }
+    let names = call.request.headers().keys().map(|name| name.as_str());
+    let mut needed = names.filter(|name| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && *name != "x-amz-content-sha256");
+    match needed.find(|name| !covered.contains(name)) {
+        Some(name) => Err(failure!(AccessDenied, "The signature does not cover the header {name}.")),
+        None => Ok(()),
+    }
+}
+
+/// Checks the date of a request with a signature of version 2.
+fn check_date(call: &Call) -> Result<(), Failure> {
+    let text = call.header("x-amz-date").or_else(|| call.header("date")).unwrap_or_default();
+    let date = httpdate::parse_http_date(&text.replace("+0000", "GMT").replace("UTC", "GMT")).unwrap_or(SystemTime::UNIX_EPOCH);
+    let skew = seconds(call.now()).duration_since(date).unwrap_or_else(|ahead| ahead.duration());
+    if skew <= MAX_SKEW {
+        Ok(())
+    } else {
+        Err(failure!(RequestTimeTooSkewed, "The date of the request is over 15 minutes off. Set the clocks."))
+    }
+}
