@@ -40,26 +40,26 @@ pub enum OpenError {
     OtherCluster(String),
     /// It cannot be read.
     #[error("the registry cannot be opened: {0}; restore the folder or name another one")]
-    Broken(Fault),
+    Broken(BoxedError),
 }
 
-impl From<Fault> for OpenError {
-    fn from(fault: Fault) -> Self {
+impl From<BoxedError> for OpenError {
+    fn from(fault: BoxedError) -> Self {
         Self::Broken(fault)
     }
 }
 
 /// What is wrong with the database or with a row in it.
 #[derive(Debug)]
-pub struct Fault(String);
+pub struct BoxedError(String);
 
-impl<E: std::error::Error> From<E> for Fault {
+impl<E: std::error::Error> From<E> for BoxedError {
     fn from(error: E) -> Self {
         Self(error.to_string())
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for BoxedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -105,7 +105,7 @@ impl Disk {
     }
 
     /// Writes all or nothing, and returns when it is durable. It blocks.
-    pub fn write(&self, unsaved: &Unsaved) -> Result<(), Fault> {
+    pub fn write(&self, unsaved: &Unsaved) -> Result<(), BoxedError> {
         let transaction = self.database.begin_write()?;
         if let Some(founder) = unsaved.founder {
             transaction.open_table(META)?.insert("founder", founder.0.as_bytes().as_slice())?;
@@ -124,7 +124,7 @@ impl Disk {
     }
 
     /// Gives a new registry its cluster and its key.
-    fn found(&self, cluster: &str, key: [u8; 32]) -> Result<(), Fault> {
+    fn found(&self, cluster: &str, key: [u8; 32]) -> Result<(), BoxedError> {
         let transaction = self.database.begin_write()?;
         {
             let mut meta = transaction.open_table(META)?;
@@ -141,12 +141,12 @@ impl Disk {
     }
 
     /// A value of [`META`]; empty if there is none.
-    fn meta(&self, name: &str) -> Result<Vec<u8>, Fault> {
+    fn meta(&self, name: &str) -> Result<Vec<u8>, BoxedError> {
         let table = self.database.begin_read()?.open_table(META)?;
         Ok(table.get(name)?.map(|value| value.value().to_vec()).unwrap_or_default())
     }
 
-    fn read(&self) -> Result<Found, Fault> {
+    fn read(&self) -> Result<Found, BoxedError> {
         let founder = self.meta("founder")?;
         let founder = if founder.is_empty() { None } else { Some(NodeId(Uuid::from_slice(&founder)?)) };
         let mut members = Vec::new();

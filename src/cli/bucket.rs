@@ -8,7 +8,7 @@ use gossip_cdn_protocol::object::Object;
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::list::{PAGE, size_of};
 use super::screen::{Screen, entries, printable, table, text_of};
 use super::{Connection, Outcome};
@@ -116,7 +116,7 @@ impl Pages {
         Self { path: path.to_owned(), prefix, delimiter: (!recursive).then(|| "/".to_owned()), after: Some(String::new()) }
     }
 
-    pub(super) async fn next(&mut self, client: &Client) -> Result<Option<Value>, CommandFault> {
+    pub(super) async fn next(&mut self, client: &Client) -> Result<Option<Value>, CommandError> {
         let Some(after) = self.after.take() else { return Ok(None) };
         let query = [
             ("prefix", Some(self.prefix.clone())),
@@ -127,7 +127,7 @@ impl Pages {
         let page: Value = client.json(&with_query(&self.path, &query)).await?;
         self.after = page["next"].as_str().map(Into::into);
         if self.after == Some(after) {
-            return Err(CommandFault::Failed(format!("{} keeps sending the same page of the list", client.node)));
+            return Err(CommandError::Failed(format!("{} keeps sending the same page of the list", client.node)));
         }
         Ok(Some(page))
     }
@@ -170,20 +170,20 @@ fn rows(page: &Value) -> String {
 }
 
 /// Makes a bucket unless it is there, and returns its description.
-pub(super) async fn make(client: &Client, bucket: &str) -> Result<Value, CommandFault> {
+pub(super) async fn make(client: &Client, bucket: &str) -> Result<Value, CommandError> {
     change(client, Method::PUT, &format!("/-/buckets/{bucket}")).await
 }
 
 /// Makes a bucket public or private, and returns its description.
-pub(super) async fn set_public(client: &Client, bucket: &str, is_public: bool) -> Result<Value, CommandFault> {
+pub(super) async fn set_public(client: &Client, bucket: &str, is_public: bool) -> Result<Value, CommandError> {
     change(client, Method::PATCH, &format!("/-/buckets/{bucket}?public={is_public}")).await
 }
 
-async fn change(client: &Client, method: Method, path: &str) -> Result<Value, CommandFault> {
+async fn change(client: &Client, method: Method, path: &str) -> Result<Value, CommandError> {
     client.parse(&collect(client.success(client.write(method, path).send_body("")).await?).await?)
 }
 
-async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandFault> {
+async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandError> {
     let delete = async |path: String| client.success(client.write(Method::DELETE, &path).send()).await.map(drop);
     let (mut pages, mut was_folder) = (target.pages(true), false);
     while recursive && let Some(page) = pages.next(client).await? {

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::address::{BlobName, BlobRef, NodeUrl};
-use super::error::CommandFault;
+use super::error::CommandError;
 use super::screen::printable;
 
 /// How long connecting may take.
@@ -92,7 +92,7 @@ impl Client {
     }
 
     /// Finds the blob of that name. For a key, asks the node in its link.
-    pub(crate) async fn resolve(&self, name: &BlobName) -> Result<BlobRef, CommandFault> {
+    pub(crate) async fn resolve(&self, name: &BlobName) -> Result<BlobRef, CommandError> {
         let (node, path) = match name {
             BlobName::Id(blob) => return Ok(blob.clone()),
             BlobName::Key { node, path } => (node, path),
@@ -100,9 +100,9 @@ impl Client {
         let client = self.at(node);
         let answer = client.answer(client.write(Method::HEAD, path).send()).await?;
         let Some(id) = answer.headers().get("blob").and_then(|id| id.to_str().ok()) else {
-            return Err(CommandFault::of_status(answer.status(), format!("{node}{path} gives no file: {}", answer.status())));
+            return Err(CommandError::of_status(answer.status(), format!("{node}{path} gives no file: {}", answer.status())));
         };
-        format!("{node}/blobs/{id}?{}", path.split_once('?').map_or("", |(_, query)| query)).parse().map_err(CommandFault::Failed)
+        format!("{node}/blobs/{id}?{}", path.split_once('?').map_or("", |(_, query)| query)).parse().map_err(CommandError::Failed)
     }
 
     /// A request that reads. In a closed network, lists need the token too.
@@ -121,29 +121,29 @@ impl Client {
     }
 
     /// Waits for an answer of any status.
-    pub(crate) async fn answer(&self, sent: SendClientRequest) -> Result<ClientResponse, CommandFault> {
+    pub(crate) async fn answer(&self, sent: SendClientRequest) -> Result<ClientResponse, CommandError> {
         // The request's own timeout would cut a body that takes longer.
         let answer = tokio::time::timeout(self.patience, sent).await.unwrap_or(Err(SendRequestError::Timeout));
-        answer.map_err(|error| CommandFault::of_send(&self.node, &error))
+        answer.map_err(|error| CommandError::of_send(&self.node, &error))
     }
 
     /// Waits for a successful answer. Any other becomes a fault with the node's text.
-    pub(crate) async fn success(&self, sent: SendClientRequest) -> Result<ClientResponse, CommandFault> {
+    pub(crate) async fn success(&self, sent: SendClientRequest) -> Result<ClientResponse, CommandError> {
         let response = self.answer(sent).await?;
         if response.status().is_success() { Ok(response) } else { Err(refusal(response).await) }
     }
 
     /// Gets a path as JSON.
-    pub(crate) async fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CommandFault> {
+    pub(crate) async fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CommandError> {
         let request = self.read(path).insert_header((header::ACCEPT, "application/json"));
         self.parse(&collect(self.success(request.send()).await?).await?)
     }
 
     /// Reads the body of an answer as JSON.
-    pub(crate) fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CommandFault> {
+    pub(crate) fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CommandError> {
         serde_json::from_slice(body).map_err(|error| {
             let node = &self.node;
-            CommandFault::Failed(format!("this version cannot read the answer of {node} ({error}); is it a Gossip CDN node?"))
+            CommandError::Failed(format!("this version cannot read the answer of {node} ({error}); is it a Gossip CDN node?"))
         })
     }
 }
@@ -156,8 +156,8 @@ pub(crate) fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String
 }
 
 /// The next bytes of a body; `None` at its end, which may come too early.
-pub(crate) async fn chunk(response: &mut ClientResponse) -> Result<Option<Bytes>, CommandFault> {
-    let interrupted = |why: String| CommandFault::Failed(format!("the transfer was interrupted: {why}"));
+pub(crate) async fn chunk(response: &mut ClientResponse) -> Result<Option<Bytes>, CommandError> {
+    let interrupted = |why: String| CommandError::Failed(format!("the transfer was interrupted: {why}"));
     match tokio::time::timeout(IDLE, response.next()).await {
         Ok(bytes) => bytes.transpose().map_err(|error| interrupted(error.to_string())),
         Err(_) => Err(interrupted(format!("no data for {} seconds", IDLE.as_secs()))),
@@ -165,11 +165,11 @@ pub(crate) async fn chunk(response: &mut ClientResponse) -> Result<Option<Bytes>
 }
 
 /// A whole body, [`JSON_MAX`] bytes at most.
-pub(crate) async fn collect(mut response: ClientResponse) -> Result<Bytes, CommandFault> {
+pub(crate) async fn collect(mut response: ClientResponse) -> Result<Bytes, CommandError> {
     let mut body = BytesMut::new();
     while let Some(bytes) = chunk(&mut response).await? {
         if body.len() + bytes.len() > JSON_MAX {
-            return Err(CommandFault::Failed(format!("the answer is longer than {JSON_MAX} bytes")));
+            return Err(CommandError::Failed(format!("the answer is longer than {JSON_MAX} bytes")));
         }
         body.extend_from_slice(&bytes);
     }
@@ -177,14 +177,14 @@ pub(crate) async fn collect(mut response: ClientResponse) -> Result<Bytes, Comma
 }
 
 /// The fault that an unsuccessful answer means.
-pub(crate) async fn refusal(response: ClientResponse) -> CommandFault {
+pub(crate) async fn refusal(response: ClientResponse) -> CommandError {
     let status = response.status();
     if let Some(elsewhere) = response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
         let elsewhere = printable(&String::from_utf8_lossy(elsewhere.as_bytes()));
-        return CommandFault::Failed(format!("the node is at another address, which --node must name: {elsewhere}"));
+        return CommandError::Failed(format!("the node is at another address, which --node must name: {elsewhere}"));
     }
     let body = collect(response).await.unwrap_or_default();
-    CommandFault::of_status(status, explain(status, &body))
+    CommandError::of_status(status, explain(status, &body))
 }
 
 /// The text of the problem in the body, or the bare status if there is none.
@@ -223,8 +223,8 @@ mod tests {
 
     #[actix_web::test]
     async fn what_is_no_node_is_named() {
-        let fault = Client::new("http://a:1".parse().unwrap(), None).parse::<Value>(b"<html>").unwrap_err();
-        assert!(fault.to_string().contains("is it a Gossip CDN node?"));
-        assert_eq!(fault.exit_code(), 1);
+        let error = Client::new("http://a:1".parse().unwrap(), None).parse::<Value>(b"<html>").unwrap_err();
+        assert!(error.to_string().contains("is it a Gossip CDN node?"));
+        assert_eq!(error.exit_code(), 1);
     }
 }

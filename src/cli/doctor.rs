@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::client::Client;
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, entries, printable, table};
 use super::{Connection, Outcome};
 use gossip_cdn_server::clock::Clock;
@@ -108,10 +108,10 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     }
     let mut tally = Tally::default();
     if !reached {
-        tally.add(CommandFault::Unreachable(String::new()));
+        tally.add(CommandError::Unreachable(String::new()));
     }
     if findings.iter().any(|finding| finding.verdict == Verdict::Fault) {
-        tally.add(CommandFault::Failed(String::new()));
+        tally.add(CommandError::Failed(String::new()));
     }
     Ok(tally)
 }
@@ -143,9 +143,9 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
             findings.push(theirs.map_or_else(|| Finding::unknown("clock", "the node sends no date"), |theirs| clocks(ours, theirs)));
             true
         }
-        Err(fault) => {
+        Err(error) => {
             let remedy = "start it with `gossip-cdn node`, or give its address with --node; a firewall may also block it";
-            findings.push(Finding::fault("node", fault.to_string(), remedy));
+            findings.push(Finding::fault("node", error.to_string(), remedy));
             false
         }
     }
@@ -179,11 +179,11 @@ async fn ready(client: &Client) -> Finding {
     let remedy = "look into the node's log: its store may still be opening, or its disk may have failed";
     match client.success(client.read("/readyz").send()).await {
         Ok(_) => Finding::fine("ready", "the node serves"),
-        Err(fault) => Finding::fault("ready", fault.to_string(), remedy),
+        Err(error) => Finding::fault("ready", error.to_string(), remedy),
     }
 }
 
-fn version(status: Result<&Value, &CommandFault>) -> Finding {
+fn version(status: Result<&Value, &CommandError>) -> Finding {
     let ours = env!("CARGO_PKG_VERSION");
     match status.map(|status| status["version"].as_str()) {
         Ok(Some(theirs)) if theirs == ours => Finding::fine("version", format!("the node and this command line both have version {ours}")),
@@ -193,11 +193,11 @@ fn version(status: Result<&Value, &CommandFault>) -> Finding {
             "upgrade the older one: most things work between versions, but not all",
         ),
         Ok(None) => Finding::unknown("version", "the node does not report its version"),
-        Err(fault) => Finding::fault("version", fault.to_string(), "check --node, and --token if the node needs one"),
+        Err(error) => Finding::fault("version", error.to_string(), "check --node, and --token if the node needs one"),
     }
 }
 
-fn damage(status: Result<&Value, &CommandFault>) -> Finding {
+fn damage(status: Result<&Value, &CommandError>) -> Finding {
     let number = |name| status.ok().and_then(|status| status["damage"][name].as_u64());
     match (number("missing"), number("found")) {
         (Some(0), Some(0)) => Finding::fine("payloads", "no damage was found"),
@@ -244,7 +244,7 @@ fn object_store(shown: &Value) -> Option<Finding> {
     })
 }
 
-fn disk(status: Result<&Value, &CommandFault>) -> Finding {
+fn disk(status: Result<&Value, &CommandError>) -> Finding {
     let number = |name| status.ok().and_then(|status| status["disk"][name].as_u64());
     let Some(free) = number("free") else { return Finding::unknown("disk", "the node does not report its free space") };
     let reserve = number("reserve").unwrap_or(0);
@@ -259,12 +259,12 @@ fn disk(status: Result<&Value, &CommandFault>) -> Finding {
     }
 }
 
-fn members(status: Result<&Value, &CommandFault>, found: Result<&Value, &CommandFault>) -> Finding {
+fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &CommandError>) -> Finding {
     let remedy = "see `gossip-cdn members`; check that those nodes run and that others reach them at the addresses they advertise \
                   (--advertise); use `gossip-cdn forget ID` for those that will not come back";
     let found = match found {
         Ok(found) => found,
-        Err(fault) => return Finding::fault("members", fault.to_string(), remedy),
+        Err(error) => return Finding::fault("members", error.to_string(), remedy),
     };
     if let Some(why) = status.ok().and_then(|status| status["refused"].as_str()) {
         let remedy = "what is written here reaches no other node. A closed network takes this one with a new invitation: start it with \
@@ -302,7 +302,7 @@ fn shared_address(found: &Value) -> Option<&str> {
 }
 
 /// Whether messages reach all nodes.
-fn history(status: Result<&Value, &CommandFault>, members: Result<&Value, &CommandFault>) -> Finding {
+fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &CommandError>) -> Finding {
     let (Ok(status), Ok(members)) = (status, members) else { return Finding::unknown("messages", "the node does not report them") };
     let (epoch, history) = (&status["epoch"], &status["history"]);
     let (Some(delivered), Some(pending)) = (history["messages"].as_u64(), history["pending"].as_u64()) else {
@@ -353,13 +353,13 @@ fn fork(fork: &Value) -> String {
 }
 
 /// Whether the node is registered at its bootstrap nodes.
-fn bootstraps(status: Result<&Value, &CommandFault>) -> Vec<Finding> {
+fn bootstraps(status: Result<&Value, &CommandError>) -> Vec<Finding> {
     let Some(known) = status.ok().and_then(|status| status["bootstraps"].as_object()) else {
         return vec![Finding::unknown("bootstrap", "the node does not report its bootstrap nodes")];
     };
     let judged = |(address, registered): (&String, &Value)| match registered.as_bool() {
         Some(true) => Finding::fine("bootstrap", format!("the node is registered at {address}")),
-        // Known members work without it, so this is no fault of the node.
+        // Known members work without it, so this is no error of the node.
         Some(false) => Finding::warning(
             "bootstrap",
             format!("the node could not register at {address}; it tries again within a minute"),
@@ -463,10 +463,10 @@ mod tests {
 
     #[test]
     fn every_fault_has_a_remedy() {
-        let fault = CommandFault::Failed("x".into());
+        let error = CommandError::Failed("x".into());
         let mut findings = vec![
-            version(Err(&fault)),
-            members(Err(&fault), Err(&fault)),
+            version(Err(&error)),
+            members(Err(&error), Err(&error)),
             members(Ok(&json!({"refused": "it was expelled"})), Ok(&json!({"members": []}))),
         ];
         findings.push(version(Ok(&json!({"version": "0.0.0"}))));

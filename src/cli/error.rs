@@ -18,7 +18,7 @@ use super::address::NodeUrl;
 
 /// What stopped a command. The text is one or two sentences for a person; the variant is for programs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CommandFault {
+pub(crate) enum CommandError {
     /// It was called wrongly.
     #[error("{0}")]
     Usage(String),
@@ -39,7 +39,7 @@ pub(crate) enum CommandFault {
     ReaderGone,
 }
 
-impl CommandFault {
+impl CommandError {
     pub(crate) fn exit_code(&self) -> i32 {
         match self {
             Self::ReaderGone => 0,
@@ -97,17 +97,17 @@ impl CommandFault {
 /// The result of several steps. The first fault decides; each one was reported when it happened.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    first: Option<CommandFault>,
+    first: Option<CommandError>,
 }
 
 impl Tally {
-    pub(crate) fn add(&mut self, fault: CommandFault) {
-        self.first.get_or_insert(fault);
+    pub(crate) fn add(&mut self, error: CommandError) {
+        self.first.get_or_insert(error);
     }
 
     /// The exit code: that of the first fault.
     pub(crate) fn exit_code(&self) -> i32 {
-        self.first.as_ref().map_or(0, CommandFault::exit_code)
+        self.first.as_ref().map_or(0, CommandError::exit_code)
     }
 }
 
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn each_status_has_its_exit_code() {
-        let code = |status: u16| CommandFault::of_status(StatusCode::from_u16(status).unwrap(), String::new()).exit_code();
+        let code = |status: u16| CommandError::of_status(StatusCode::from_u16(status).unwrap(), String::new()).exit_code();
         assert_eq!([404, 410].map(code), [3, 3]);
         assert_eq!([409, 412].map(code), [4, 4]);
         assert_eq!([400, 401, 403, 413, 429, 500, 503, 507].map(code), [1; 8]);
@@ -126,22 +126,22 @@ mod tests {
     #[test]
     fn a_node_that_does_not_answer_is_5_and_a_bad_address_2() {
         let node: NodeUrl = "http://127.0.0.1:1".parse().unwrap();
-        assert_eq!(CommandFault::of_send(&node, &SendRequestError::Timeout).exit_code(), 5);
-        assert_eq!(CommandFault::of_send(&node, &SendRequestError::Url(awc::error::InvalidUrl::MissingHost)).exit_code(), 2);
+        assert_eq!(CommandError::of_send(&node, &SendRequestError::Timeout).exit_code(), 5);
+        assert_eq!(CommandError::of_send(&node, &SendRequestError::Url(awc::error::InvalidUrl::MissingHost)).exit_code(), 2);
     }
 
     #[test]
     fn a_closed_pipe_is_no_failure() {
-        assert_eq!(CommandFault::of_output(&io::ErrorKind::BrokenPipe.into()).exit_code(), 0);
-        assert_eq!(CommandFault::of_output(&io::ErrorKind::StorageFull.into()).exit_code(), 1);
+        assert_eq!(CommandError::of_output(&io::ErrorKind::BrokenPipe.into()).exit_code(), 0);
+        assert_eq!(CommandError::of_output(&io::ErrorKind::StorageFull.into()).exit_code(), 1);
     }
 
     #[test]
     fn the_first_fault_decides() {
         let mut tally = Tally::default();
         assert_eq!(tally.exit_code(), 0);
-        tally.add(CommandFault::NotFound(String::new()));
-        tally.add(CommandFault::Failed(String::new()));
+        tally.add(CommandError::NotFound(String::new()));
+        tally.add(CommandError::Failed(String::new()));
         assert_eq!(tally.exit_code(), 3);
     }
 }

@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use super::address::{BlobName, BlobRef};
 use super::client::Client;
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
 use fetch::Break;
@@ -108,10 +108,10 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     for name in &blobs {
         match get(name).await {
             Ok(()) => {}
-            Err(CommandFault::ReaderGone) => return Err(CommandFault::ReaderGone),
-            Err(fault) => {
-                screen.note(&fault.to_string());
-                tally.add(fault);
+            Err(CommandError::ReaderGone) => return Err(CommandError::ReaderGone),
+            Err(error) => {
+                screen.note(&error.to_string());
+                tally.add(error);
             }
         }
     }
@@ -119,14 +119,14 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
 }
 
 /// Finds out what `--output` means. Makes a folder whose name ends in a slash, if it does not exist.
-fn destination(output: Option<PathBuf>, blobs: usize) -> Result<Destination, CommandFault> {
+fn destination(output: Option<PathBuf>, blobs: usize) -> Result<Destination, CommandError> {
     match output {
         Some(path) if path.to_string_lossy().ends_with(is_separator) => {
-            std::fs::create_dir_all(&path).map_err(|error| CommandFault::of_file("make", &path, &error))?;
+            std::fs::create_dir_all(&path).map_err(|error| CommandError::of_file("make", &path, &error))?;
             Ok(Destination::Folder(path))
         }
         Some(path) if path.is_dir() => Ok(Destination::Folder(path)),
-        _ if blobs > 1 => Err(CommandFault::Usage("several blobs need a folder: -o DIR/".into())),
+        _ if blobs > 1 => Err(CommandError::Usage("several blobs need a folder: -o DIR/".into())),
         None => Ok(Destination::StandardOutput),
         Some(path) if path.as_os_str() == "-" => Ok(Destination::StandardOutput),
         // A link is followed, so that the file behind it is replaced and not the link.
@@ -137,13 +137,13 @@ fn destination(output: Option<PathBuf>, blobs: usize) -> Result<Destination, Com
 }
 
 /// Fetches one blob, and starts over if it is replaced meanwhile.
-async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &Destination) -> Result<(), CommandFault> {
+async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &Destination) -> Result<(), CommandError> {
     for _ in 0..ROUNDS {
         let wanted = describe(nodes, blob).await?;
         let done = match destination {
             Destination::StandardOutput => {
                 if is_watched() && !wanted.media_type.starts_with("text/") {
-                    return Err(CommandFault::Usage(format!(
+                    return Err(CommandError::Usage(format!(
                         "{} is not text and would garble the terminal: use -o FILE, or -o . to keep its name",
                         blob.id
                     )));
@@ -152,7 +152,7 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
             }
             Destination::Device(path) => {
                 let device =
-                    std::fs::OpenOptions::new().write(true).open(path).map_err(|error| CommandFault::of_file("write", path, &error))?;
+                    std::fs::OpenOptions::new().write(true).open(path).map_err(|error| CommandError::of_file("write", path, &error))?;
                 through(screen, nodes, &wanted, Box::new(device)).await
             }
             Destination::File(path) => into_file(screen, nodes, &wanted, path).await,
@@ -167,11 +167,11 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
         };
         match done {
             Ok(()) => return Ok(()),
-            Err(Break::Fault(fault)) => return Err(fault),
+            Err(Break::Fault(error)) => return Err(error),
             Err(Break::Changed) => screen.note(&format!("{} was replaced meanwhile; starting over", blob.id)),
         }
     }
-    Err(CommandFault::Conflict(format!(
+    Err(CommandError::Conflict(format!(
         "{} is replaced faster than it can be read; request one version with ?version= in its link",
         blob.id
     )))
@@ -179,28 +179,28 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
 
 /// Asks the nodes in turn, and believes the first that knows the blob. (Bytes that do not match its description are
 /// refused.)
-async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, CommandFault> {
+async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, CommandError> {
     let mut first_fault = None;
     for node in nodes {
         let listing = node.json::<VersionList>(&format!("/blobs/{}/versions", blob.id)).await;
         match listing.and_then(|listing| WantedBlob::from_listing(blob, listing)) {
             Ok(wanted) => return Ok(wanted),
-            Err(fault) => first_fault.get_or_insert(fault),
+            Err(error) => first_fault.get_or_insert(error),
         };
     }
-    Err(first_fault.unwrap_or_else(|| CommandFault::Usage("--from names no node".into())))
+    Err(first_fault.unwrap_or_else(|| CommandError::Usage("--from names no node".into())))
 }
 
 impl WantedBlob {
-    fn from_listing(blob: &BlobRef, listing: VersionList) -> Result<Self, CommandFault> {
+    fn from_listing(blob: &BlobRef, listing: VersionList) -> Result<Self, CommandError> {
         let version = blob.version.unwrap_or(listing.winner);
         let entry = listing.versions.into_iter().find(|entry| entry.version == version);
-        let entry = entry.ok_or_else(|| CommandFault::NotFound(format!("{} has no live version {version}", blob.id)))?;
+        let entry = entry.ok_or_else(|| CommandError::NotFound(format!("{} has no live version {version}", blob.id)))?;
         if entry.deleted {
-            return Err(CommandFault::NotFound(format!("{} is deleted; `gossip-cdn versions {}` lists its versions", blob.id, blob.id)));
+            return Err(CommandError::NotFound(format!("{} is deleted; `gossip-cdn versions {}` lists its versions", blob.id, blob.id)));
         }
         let (Some(size), Some(etag), Some(blake3)) = (entry.size, entry.etag, entry.blake3) else {
-            return Err(CommandFault::Failed(format!("the node does not describe {}", blob.id)));
+            return Err(CommandError::Failed(format!("the node does not describe {}", blob.id)));
         };
         Ok(Self {
             id: blob.id,
@@ -229,15 +229,15 @@ async fn through(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, output:
     let fetched = fetch::fetch(nodes, wanted, &mut pipe, &bar).await;
     bar.finish_and_clear();
     let taken = pipe.taken;
-    let hash = pipe.finish().map_err(|error| CommandFault::of_output(&error));
+    let hash = pipe.finish().map_err(|error| CommandError::of_output(&error));
     match fetched {
         Err(Break::Changed) if taken > 0 => {
-            Err(CommandFault::Conflict(format!("{} was replaced during the download: do not use what was written", wanted.id)).into())
+            Err(CommandError::Conflict(format!("{} was replaced during the download: do not use what was written", wanted.id)).into())
         }
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
         Ok(()) if wanted.blake3 == hash? => Ok(()),
         Ok(()) => {
-            Err(CommandFault::Failed(format!("the bytes of {} do not match their hash: do not use what was written", wanted.id)).into())
+            Err(CommandError::Failed(format!("the bytes of {} do not match their hash: do not use what was written", wanted.id)).into())
         }
     }
 }
@@ -260,20 +260,20 @@ async fn into_file(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, targe
                 part.remove()?;
                 return Err(Break::Changed);
             }
-            Err(fault) => {
+            Err(error) => {
                 part.leave()?;
-                return Err(fault);
+                return Err(error);
             }
             Ok(()) => {}
         }
-        let hash = pipe.finish().map_err(|error| CommandFault::of_file("write", &part.path, &error))?;
+        let hash = pipe.finish().map_err(|error| CommandError::of_file("write", &part.path, &error))?;
         if hash == wanted.blake3 {
             return Ok(part.publish(target)?);
         }
         part.remove()?;
         if resumed == 0 {
             return Err(
-                CommandFault::Failed(format!("the bytes of {} do not match their hash, so they were thrown away", wanted.id)).into()
+                CommandError::Failed(format!("the bytes of {} do not match their hash, so they were thrown away", wanted.id)).into()
             );
         }
         screen.note(&format!("the partial download of {} does not match the blob; starting over", target.display()));
@@ -281,14 +281,14 @@ async fn into_file(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, targe
 }
 
 /// Whether the file at `path` has the wanted bytes.
-fn holds(path: &Path, wanted: &WantedBlob) -> Result<bool, CommandFault> {
+fn holds(path: &Path, wanted: &WantedBlob) -> Result<bool, CommandError> {
     let is_as_long = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == wanted.size);
     Ok(is_as_long && part::hash_of(path)? == wanted.blake3)
 }
 
 /// The path for the blob in `folder`: its own name; if another file has that name, with its id in front; and if an
 /// earlier version of the blob has that one, with its hash too.
-fn place(folder: &Path, wanted: &WantedBlob) -> Result<PathBuf, CommandFault> {
+fn place(folder: &Path, wanted: &WantedBlob) -> Result<PathBuf, CommandError> {
     let name = wanted.file_name.as_deref().and_then(safe_name);
     let behind = name.as_ref().map(|name| format!("-{name}")).unwrap_or_default();
     for path in name.map(|name| folder.join(name)).into_iter().chain([folder.join(format!("{}{behind}", wanted.id))]) {

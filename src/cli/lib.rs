@@ -32,7 +32,7 @@ use clap::{Args, Subcommand};
 
 use address::NodeUrl;
 use client::Client;
-use error::{CommandFault, Tally};
+use error::{CommandError, Tally};
 use screen::Screen;
 
 /// The exit code for wrong usage, including a configuration value out of range.
@@ -168,11 +168,11 @@ pub async fn run(command: ClientCommand) -> i32 {
     };
     match outcome {
         Ok(tally) => tally.exit_code(),
-        Err(fault) => {
-            if fault != CommandFault::ReaderGone {
-                screen.note(&fault.to_string());
+        Err(error) => {
+            if error != CommandError::ReaderGone {
+                screen.note(&error.to_string());
             }
-            fault.exit_code()
+            error.exit_code()
         }
     }
 }
@@ -189,4 +189,4 @@ impl Connection {
 }
 
 /// The result of a command: the faults that it has already reported, or the one that stopped it.
-type Outcome = Result<Tally, CommandFault>;
+type Outcome = Result<Tally, CommandError>;

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::address::BlobName;
 use super::client::{Client, with_query};
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, entries, printable, table, text_of};
 use super::{Connection, Outcome};
 
@@ -77,7 +77,7 @@ struct BlobPage {
 pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
     let LsArgs { order, name, deleted, limit, mut after, all, json, connection } = arguments;
     if name.is_some() && order.as_ref().is_some_and(|order| order != "name") {
-        return Err(CommandFault::Usage("--name lists in the order of names: leave --order out".into()));
+        return Err(CommandError::Usage("--name lists in the order of names: leave --order out".into()));
     }
     let client = connection.client();
     let order = order.unwrap_or_else(|| if name.is_some() { "name" } else { "newest" }.into());
@@ -105,7 +105,7 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
             break;
         }
         if !moved {
-            return Err(CommandFault::Failed(format!("{} keeps sending the same page of the list", client.node)));
+            return Err(CommandError::Failed(format!("{} keeps sending the same page of the list", client.node)));
         }
     }
     if json {
@@ -155,10 +155,10 @@ pub(crate) async fn delete(screen: &Screen, client: &Client, folder: &str, ids: 
     for id in ids {
         match client.success(client.write(Method::DELETE, &format!("{folder}/{id}")).send()).await {
             Ok(_) => {}
-            Err(fault @ CommandFault::Unreachable(_)) => return Err(fault),
-            Err(fault) => {
-                screen.note(&format!("{id}: {fault}"));
-                tally.add(fault);
+            Err(error @ CommandError::Unreachable(_)) => return Err(error),
+            Err(error) => {
+                screen.note(&format!("{id}: {error}"));
+                tally.add(error);
             }
         }
     }

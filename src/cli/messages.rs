@@ -10,7 +10,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::client::{Client, chunk, collect, with_query};
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, text_of};
 use super::{Connection, Outcome};
 
@@ -102,17 +102,17 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     let said: Value = client.parse(&collect(response).await?)?;
     screen.line(&if json { said.to_string() } else { text_of(&said, "id") })?;
     if !delivered && wait.is_some() {
-        return Err(CommandFault::Failed(
+        return Err(CommandError::Failed(
             "the message is durable on that node, but not delivered yet; `history --pending` lists it".into(),
         ));
     }
     Ok(Tally::default())
 }
 
-fn standard_input() -> Result<Vec<u8>, CommandFault> {
+fn standard_input() -> Result<Vec<u8>, CommandError> {
     let mut body = Vec::new();
     let read = std::io::stdin().lock().take(MAX_READ).read_to_end(&mut body);
-    read.map(|_| body).map_err(|error| CommandFault::Failed(format!("cannot read standard input: {error}")))
+    read.map(|_| body).map_err(|error| CommandError::Failed(format!("cannot read standard input: {error}")))
 }
 
 pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome {
@@ -136,18 +136,18 @@ pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome 
     let mut cursor = after.unwrap_or_else(|| "0".to_owned());
     loop {
         // Keep trying, because the node may come back.
-        if let Err(fault) = follow_from(screen, &client, &mut cursor, json).await {
-            if !matches!(fault, CommandFault::Unreachable(_) | CommandFault::Failed(_)) {
-                return Err(fault);
+        if let Err(error) = follow_from(screen, &client, &mut cursor, json).await {
+            if !matches!(error, CommandError::Unreachable(_) | CommandError::Failed(_)) {
+                return Err(error);
             }
-            screen.note(&fault.to_string());
+            screen.note(&error.to_string());
         }
         tokio::time::sleep(AGAIN).await;
     }
 }
 
 /// Shows events until the stream ends; `cursor` names the last one shown.
-async fn follow_from(screen: &Screen, client: &Client, cursor: &mut String, json: bool) -> Result<(), CommandFault> {
+async fn follow_from(screen: &Screen, client: &Client, cursor: &mut String, json: bool) -> Result<(), CommandError> {
     let request = client.read("/messages/stream").insert_header(("last-event-id", cursor.as_str()));
     let mut response = client.success(request.send()).await?;
     let mut text = Vec::new();
@@ -171,7 +171,7 @@ fn event_of(event: &str) -> Option<(String, String)> {
     Some((field("id: ")?, field("data: ")?))
 }
 
-fn show(screen: &Screen, message: &Value, json: bool) -> Result<(), CommandFault> {
+fn show(screen: &Screen, message: &Value, json: bool) -> Result<(), CommandError> {
     if json {
         return screen.line(&message.to_string());
     }
@@ -189,7 +189,7 @@ pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {
     loop {
         let adopted = client.success(client.write(Method::PUT, &format!("/messages/history/{}", arguments.history)).send()).await;
         match adopted {
-            Err(CommandFault::NotFound(_)) if attempts.next().is_some() => tokio::time::sleep(AGAIN).await,
+            Err(CommandError::NotFound(_)) if attempts.next().is_some() => tokio::time::sleep(AGAIN).await,
             adopted => return adopted.map(|_| Tally::default()),
         }
     }

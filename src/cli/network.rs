@@ -6,7 +6,7 @@ use clap::Args;
 use gossip_cdn_protocol::NodeId;
 use serde_json::Value;
 
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::list::delete;
 use super::screen::{Screen, entries, is_watched, printable, table, text_of};
 use super::{Connection, Outcome};
@@ -109,8 +109,8 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
                 screen.raw(&if json { format!("{found}\n") } else { format!("{clear}{}", rows(&found)) })?;
             }
             // Keep watching, because the node may come back.
-            Err(fault @ CommandFault::Unreachable(_)) if watch && reached => screen.note(&fault.to_string()),
-            Err(fault) => return Err(fault),
+            Err(error @ CommandError::Unreachable(_)) if watch && reached => screen.note(&error.to_string()),
+            Err(error) => return Err(error),
         }
         if !watch {
             return Ok(Tally::default());

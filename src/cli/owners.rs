@@ -10,7 +10,7 @@ use gossip_cdn_protocol::owner::{MAX_NAME, is_name};
 use serde_json::Value;
 
 use super::client::{Client, collect};
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, entries, text_of};
 use super::{Connection, Outcome};
 use gossip_cdn_schema::time::Span;
@@ -134,6 +134,6 @@ pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
     Ok(Tally::default())
 }
 
-async fn post(client: &Client, path: &str) -> Result<Value, CommandFault> {
+async fn post(client: &Client, path: &str) -> Result<Value, CommandError> {
     client.parse(&collect(client.success(client.write(Method::POST, path).send()).await?).await?)
 }

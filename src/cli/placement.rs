@@ -8,7 +8,7 @@ use gossip_cdn_protocol::placement::layout::CopyCount;
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, entries, text_of};
 use super::{Connection, Outcome};
 use gossip_cdn_schema::time::Span;
@@ -50,7 +50,7 @@ fn setting(text: &str) -> Result<(&'static str, Option<String>), String> {
     }
 }
 
-async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Value, CommandFault> {
+async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Value, CommandError> {
     client.parse(&collect(client.success(client.write(Method::POST, &with_query("/-/placement", query)).send()).await?).await?)
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: Drain
     let (mut asked, mut told) = (0, number(&shown, "kept"));
     while number(&shown, "kept") > 0 {
         if let Some(why) = obstacle(&shown) {
-            return Err(CommandFault::Failed(format!("the drain cannot end: {why}")));
+            return Err(CommandError::Failed(format!("the drain cannot end: {why}")));
         }
         asked += 1;
         if asked % TOLD_EVERY == 0 {

@@ -35,7 +35,7 @@ use walkdir::{DirEntry, WalkDir};
 use self::folder::FolderUpload;
 use super::bucket::KeyRef;
 use super::client::{self, Client, IDLE, with_query};
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
 use gossip_cdn_schema::keys::path_of;
@@ -108,9 +108,9 @@ struct Stored {
 
 impl Stored {
     /// The fault to report if fewer nodes have it than were asked for.
-    fn lacks_copies(&self, order: &UploadOrder) -> Option<CommandFault> {
+    fn lacks_copies(&self, order: &UploadOrder) -> Option<CommandError> {
         let (copies, wanted) = self.copies.zip(order.copies).filter(|(copies, wanted)| copies < wanted)?;
-        Some(CommandFault::Failed(format!("{} is on {copies} of {wanted} nodes so far, and spreading", printable(&self.url))))
+        Some(CommandError::Failed(format!("{} is on {copies} of {wanted} nodes so far, and spreading", printable(&self.url))))
     }
 }
 
@@ -133,13 +133,13 @@ struct UploadOrder {
 pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
     let PutArgs { paths, to, public, copies, timeout, name, hidden, json, connection } = arguments;
     if name.is_some() && (paths.len() != 1 || paths[0].is_dir()) {
-        return Err(CommandFault::Usage("--name works with exactly one file".into()));
+        return Err(CommandError::Usage("--name works with exactly one file".into()));
     }
     if paths.iter().filter(|path| is_standard_input(path)).count() > 1 {
-        return Err(CommandFault::Usage("standard input (-) can be uploaded once only".into()));
+        return Err(CommandError::Usage("standard input (-) can be uploaded once only".into()));
     }
     for path in paths.iter().filter(|path| !is_standard_input(path)) {
-        std::fs::metadata(path).map_err(|error| CommandFault::of_file("read", path, &error))?;
+        std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
     }
     let client = connection.client();
     let order = UploadOrder { to, copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
@@ -174,7 +174,7 @@ async fn upload_each(
     screen: &Screen,
     client: &Client,
     order: &UploadOrder,
-    sources: impl Iterator<Item = Result<UploadSource, CommandFault>>,
+    sources: impl Iterator<Item = Result<UploadSource, CommandError>>,
     json: bool,
 ) -> Outcome {
     // If the node is unreachable, no further upload starts. Those in progress are still reported.
@@ -196,10 +196,10 @@ async fn upload_each(
                     tally.add(missing);
                 }
             }
-            Err(fault) => {
-                reachable.set(reachable.get() && !matches!(fault, CommandFault::Unreachable(_)));
-                screen.note(&fault.to_string());
-                tally.add(fault);
+            Err(error) => {
+                reachable.set(reachable.get() && !matches!(error, CommandError::Unreachable(_)));
+                screen.note(&error.to_string());
+                tally.add(error);
             }
         }
     }
@@ -220,7 +220,7 @@ fn sources<'a>(
     path: &Path,
     name: Option<&str>,
     wanted: &'a dyn Fn(&DirEntry) -> bool,
-) -> Box<dyn Iterator<Item = Result<UploadSource, CommandFault>> + 'a> {
+) -> Box<dyn Iterator<Item = Result<UploadSource, CommandError>> + 'a> {
     if is_standard_input(path) {
         return Box::new(std::iter::once(Ok(UploadSource {
             path: None,
@@ -237,14 +237,14 @@ fn sources<'a>(
     let files = entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.file_type().is_dir()));
     let folder = path.to_owned();
     Box::new(files.map(move |entry| {
-        let entry = entry.map_err(|error| CommandFault::Failed(format!("cannot read the folder: {error}")))?;
+        let entry = entry.map_err(|error| CommandError::Failed(format!("cannot read the folder: {error}")))?;
         let below = entry.path().strip_prefix(&folder).ok().map(|below| below.to_string_lossy().into_owned());
         file_source(entry.path(), Some(entry.file_name().to_string_lossy().into_owned()), below)
     }))
 }
 
-fn file_source(path: &Path, name: Option<String>, below: Option<String>) -> Result<UploadSource, CommandFault> {
-    let metadata = std::fs::metadata(path).map_err(|error| CommandFault::of_file("read", path, &error))?;
+fn file_source(path: &Path, name: Option<String>, below: Option<String>) -> Result<UploadSource, CommandError> {
+    let metadata = std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
     // Files of /proc and of some mounts report the size 0, but have bytes.
     let size = Some(metadata.len()).filter(|size| metadata.is_file() && *size > 0);
     Ok(UploadSource { path: Some(path.into()), name, below, size })
@@ -255,8 +255,8 @@ async fn upload_one(
     screen: &Screen,
     client: &Client,
     order: &UploadOrder,
-    source: Result<UploadSource, CommandFault>,
-) -> Result<Done, CommandFault> {
+    source: Result<UploadSource, CommandError>,
+) -> Result<Done, CommandError> {
     let source = source?;
     let bar = screen.bar(source.name.as_deref().unwrap_or("standard input"), source.size);
     let mut attempts = ATTEMPTS;
@@ -265,7 +265,7 @@ async fn upload_one(
         bar.set_position(0);
         let (reading, response) = match send(client, order, &source, &bar).await {
             Ok(answered) => answered,
-            Err(fault) => break Err(fault),
+            Err(error) => break Err(error),
         };
         match client::busy(&response).filter(|_| attempts > 0 && source.path.as_ref().is_some_and(|path| path.is_file())) {
             Some(pause) => tokio::time::sleep(pause).await,
@@ -273,9 +273,9 @@ async fn upload_one(
         }
     };
     bar.finish_and_clear();
-    outcome.map_err(|fault| match (&source.path, fault) {
-        (Some(path), CommandFault::Failed(text)) => CommandFault::Failed(format!("{}: {text}", path.display())),
-        (_, fault) => fault,
+    outcome.map_err(|error| match (&source.path, error) {
+        (Some(path), CommandError::Failed(text)) => CommandError::Failed(format!("{}: {text}", path.display())),
+        (_, error) => error,
     })
 }
 
@@ -285,10 +285,10 @@ async fn send(
     order: &UploadOrder,
     source: &UploadSource,
     bar: &ProgressBar,
-) -> Result<(JoinHandle<ContentHash>, ClientResponse), CommandFault> {
+) -> Result<(JoinHandle<ContentHash>, ClientResponse), CommandError> {
     let input: Box<dyn Read + Send> = match &source.path {
         None => Box::new(io::stdin()),
-        Some(path) => Box::new(File::open(path).map_err(|error| CommandFault::of_file("read", path, &error))?),
+        Some(path) => Box::new(File::open(path).map_err(|error| CommandError::of_file("read", path, &error))?),
     };
     let (chunks, mut read) = mpsc::channel(1);
     let size = source.size;
@@ -318,20 +318,20 @@ async fn send(
             // A pipe may fill as slowly as it likes, and an upload that makes progress has not stalled.
             Err(_) if size.is_none() && !reading.is_finished() => {}
             Err(_) if position != Some(bar.position()) => position = Some(bar.position()),
-            Err(_) => return Err(CommandFault::Unreachable(format!("{} stopped reading the upload", client.node))),
+            Err(_) => return Err(CommandError::Unreachable(format!("{} stopped reading the upload", client.node))),
         }
     }
 }
 
 /// If a node refuses an upload before it has read all of it, it closes the connection, and its answer is lost.
-fn of_upload(node: &NodeUrl, sent: u64, error: &SendRequestError) -> CommandFault {
+fn of_upload(node: &NodeUrl, sent: u64, error: &SendRequestError) -> CommandError {
     if sent > 0 && matches!(error, SendRequestError::Send(_) | SendRequestError::Response(_)) {
-        return CommandFault::Failed(format!(
+        return CommandError::Failed(format!(
             "{node} ended the upload ({error}): the file may be larger than its --max-blob, its disk may be full, or --token may be \
              missing; see `gossip-cdn doctor` and the node's log"
         ));
     }
-    CommandFault::of_send(node, error)
+    CommandError::of_send(node, error)
 }
 
 /// Reads and hashes the input, and passes it on. A file that became shorter is an error. Of one that grew, only the
@@ -365,15 +365,15 @@ async fn finish(
     source: &UploadSource,
     reading: JoinHandle<ContentHash>,
     response: ClientResponse,
-) -> Result<Done, CommandFault> {
+) -> Result<Done, CommandError> {
     if !response.status().is_success() {
         return Err(client::refusal(response).await);
     }
     let body =
-        client::collect(response).await.map_err(|cut| CommandFault::Failed(format!("stored, but the link did not arrive: {cut}")))?;
+        client::collect(response).await.map_err(|cut| CommandError::Failed(format!("stored, but the link did not arrive: {cut}")))?;
     let stored: Stored = client.parse(&body)?;
     if reading.await.ok() != Some(stored.blake3) {
-        return Err(CommandFault::Failed(format!(
+        return Err(CommandError::Failed(format!(
             "the node stored other bytes than were sent, at {}: delete that blob and try again",
             stored.url
         )));

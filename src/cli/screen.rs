@@ -10,7 +10,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::Value;
 
-use super::error::CommandFault;
+use super::error::CommandError;
 
 const BAR: &str = "{msg:30!} {bytes:>11} of {total_bytes:>11} {binary_bytes_per_sec:>13} {eta:>4} {wide_bar}";
 const SPINNER: &str = "{msg:30!} {bytes:>11} {binary_bytes_per_sec:>13} {spinner}";
@@ -27,18 +27,18 @@ impl Screen {
     }
 
     /// Writes a line of results.
-    pub(crate) fn line(&self, text: &str) -> Result<(), CommandFault> {
+    pub(crate) fn line(&self, text: &str) -> Result<(), CommandError> {
         self.raw(&format!("{text}\n"))
     }
 
     /// Writes results as they are.
-    pub(crate) fn raw(&self, text: &str) -> Result<(), CommandFault> {
+    pub(crate) fn raw(&self, text: &str) -> Result<(), CommandError> {
         let write = || {
             let mut output = io::stdout().lock();
             output.write_all(text.as_bytes())?;
             output.flush()
         };
-        self.aside(write).map_err(|error| CommandFault::of_output(&error))
+        self.aside(write).map_err(|error| CommandError::of_output(&error))
     }
 
     /// Writes a note for people. Errors are ignored.

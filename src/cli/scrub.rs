@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::client::Client;
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, is_watched};
 use super::{Connection, Outcome};
 
@@ -43,16 +43,16 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let mut tally = Tally::default();
     let (missing, records) = (number(&status, "damage", "missing"), number(&status, "scrub", "records_bad"));
     if missing > 0 {
-        tally.add(CommandFault::Failed(format!("{missing} payloads are damaged, and no other node has sent a good copy yet")));
+        tally.add(CommandError::Failed(format!("{missing} payloads are damaged, and no other node has sent a good copy yet")));
     }
     if records > 0 {
-        tally.add(CommandFault::Failed(format!("{records} records are damaged: restart the node to repair them")));
+        tally.add(CommandError::Failed(format!("{records} records are damaged: restart the node to repair them")));
     }
     Ok(tally)
 }
 
 /// Waits for the end of the scrub.
-async fn ended(screen: &Screen, client: &Client) -> Result<Value, CommandFault> {
+async fn ended(screen: &Screen, client: &Client) -> Result<Value, CommandError> {
     loop {
         let status = client.json::<Value>("/status").await?;
         if status["scrub"]["running"] != true {

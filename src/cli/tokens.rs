@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::address::BlobName;
 use super::client::{Client, collect, with_query};
-use super::error::{CommandFault, Tally};
+use super::error::{CommandError, Tally};
 use super::list::delete;
 use super::screen::{Screen, bytes, entries, table, text_of};
 use super::{Connection, Outcome};
@@ -126,7 +126,7 @@ pub(crate) async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {
     Ok(Tally::default())
 }
 
-async fn post(client: &Client, path: &str) -> Result<Value, CommandFault> {
+async fn post(client: &Client, path: &str) -> Result<Value, CommandError> {
     client.parse(&collect(client.success(client.write(Method::POST, path).send()).await?).await?)
 }
 

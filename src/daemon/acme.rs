@@ -50,7 +50,7 @@ pub struct AcmeSettings {
 
 /// Why an attempt brought no certificate.
 #[derive(Debug, thiserror::Error)]
-enum AcmeFault {
+enum AcmeError {
     #[error("{0}; check --tls-name and --acme-directory, and that this machine reaches and trusts the authority")]
     Authority(#[from] instant_acme::Error),
     #[error("the authority could not confirm the name ({0}); port 443 of that name must lead to this node, with no proxy that ends TLS")]
@@ -145,19 +145,19 @@ impl Renewer {
         self.issued = Some(issued);
     }
 
-    async fn renew(&mut self) -> Result<(), AcmeFault> {
+    async fn renew(&mut self) -> Result<(), AcmeError> {
         let pem = calls::with_client(|client| Box::pin(self.order(client))).await;
         self.configs.send_modify(|configs| configs.for_authority = None);
         let pem = pem?.into_bytes();
-        self.show(Issued::read(&pem).map_err(AcmeFault::Unusable)?);
+        self.show(Issued::read(&pem).map_err(AcmeError::Unusable)?);
         if let Err(fault) = keep(self.file(), pem).await {
             tracing::error!("the new certificate is in use, but a restart will lose it: {fault}");
         }
-        if self.until_due().is_zero() { Err(AcmeFault::Clock) } else { Ok(()) }
+        if self.until_due().is_zero() { Err(AcmeError::Clock) } else { Ok(()) }
     }
 
     /// Orders a certificate. Returns its key and its chain, as PEM.
-    async fn order(&self, client: Box<dyn HttpClient>) -> Result<String, AcmeFault> {
+    async fn order(&self, client: Box<dyn HttpClient>) -> Result<String, AcmeError> {
         let names = [Identifier::Dns(self.settings.name.clone())];
         let mut order = self.account(client).await?.new_order(&NewOrder::new(&names)).await?;
         self.prove(&mut order).await?;
@@ -166,23 +166,23 @@ impl Renewer {
     }
 
     /// The account of this node's key. The authority makes one if it knows none (RFC 8555 section 7.3.1).
-    async fn account(&self, client: Box<dyn HttpClient>) -> Result<Account, AcmeFault> {
+    async fn account(&self, client: Box<dyn HttpClient>) -> Result<Account, AcmeError> {
         let file = self.folder.join("account.key");
         if !file.exists() {
             keep(file.clone(), Key::generate_pkcs8()?.1.secret_pkcs8_der().to_vec()).await?;
         }
-        let der = fs::read(&file).map_err(|error| AcmeFault::File(file.clone(), error))?;
-        let key = Key::from_pkcs8_der(der.as_slice().into()).map_err(|error| AcmeFault::File(file, io::Error::other(error)))?;
+        let der = fs::read(&file).map_err(|error| AcmeError::File(file.clone(), error))?;
+        let key = Key::from_pkcs8_der(der.as_slice().into()).map_err(|error| AcmeError::File(file, io::Error::other(error)))?;
         let key = (key, rustls::pki_types::PrivateKeyDer::Pkcs8(der.into()));
         Ok(Account::builder_with_http(client).create_from_key(key, self.settings.directory.clone()).await?.0)
     }
 
     /// Shows the authority that the name leads to this node, unless it remembers that.
-    async fn prove(&self, order: &mut Order) -> Result<(), AcmeFault> {
+    async fn prove(&self, order: &mut Order) -> Result<(), AcmeError> {
         let mut authorizations = order.authorizations();
         if let Some(mut asked) = authorizations.next().await.transpose()?.filter(|asked| asked.status == AuthorizationStatus::Pending) {
-            let mut challenge = asked.challenge(ChallengeType::TlsAlpn01).ok_or(AcmeFault::NoChallenge)?;
-            let proof = issued::proof(&self.settings.name, challenge.key_authorization().digest().as_ref()).map_err(AcmeFault::Unusable)?;
+            let mut challenge = asked.challenge(ChallengeType::TlsAlpn01).ok_or(AcmeError::NoChallenge)?;
+            let proof = issued::proof(&self.settings.name, challenge.key_authorization().digest().as_ref()).map_err(AcmeError::Unusable)?;
             self.configs.send_modify(|configs| configs.for_authority = Some(proof));
             challenge.set_ready().await?;
         }
@@ -194,14 +194,14 @@ impl Renewer {
         if let Some(mut asked) = order.authorizations().next().await.transpose()?
             && let Some(problem) = asked.refresh().await?.challenges.iter().find_map(|challenge| challenge.error.as_ref())
         {
-            return Err(AcmeFault::Unconfirmed(problem.to_string()));
+            return Err(AcmeError::Unconfirmed(problem.to_string()));
         }
-        Err(AcmeFault::Unconfirmed(polled.map_or_else(|error| error.to_string(), |_| "it gives no reason".to_owned())))
+        Err(AcmeError::Unconfirmed(polled.map_or_else(|error| error.to_string(), |_| "it gives no reason".to_owned())))
     }
 }
 
 /// Replaces a file with one that only this user can read. After a crash it has the old or the new bytes.
-async fn keep(file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeFault> {
+async fn keep(file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeError> {
     let (to, new) = (file.clone(), file.with_extension("new"));
     let written = spawn_blocking(move || {
         to.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -210,5 +210,5 @@ async fn keep(file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeFault> {
         open.sync_all()?;
         fs::rename(new, to)
     });
-    written.await.map_err(io::Error::other).flatten().map_err(|error| AcmeFault::File(file, error))
+    written.await.map_err(io::Error::other).flatten().map_err(|error| AcmeError::File(file, error))
 }

@@ -15,7 +15,7 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::{Call, Door, forward, validation};
 
 /// The operations that a public bucket allows to everybody.
@@ -24,14 +24,14 @@ const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObject
 #[async_trait::async_trait]
 impl S3Auth for Door {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        SendWrapper::new(self.0.secret_of(access_key)).await.map_err(|failure| self.0.named(failure))
+        SendWrapper::new(self.0.secret_of(access_key)).await.map_err(|error| self.0.with_request_id(error))
     }
 }
 
 #[async_trait::async_trait]
 impl S3Access for Door {
     async fn check(&self, asked: &mut S3AccessContext<'_>) -> S3Result<()> {
-        SendWrapper::new(self.0.admit(asked)).await.map_err(|failure| self.0.named(failure))
+        SendWrapper::new(self.0.admit(asked)).await.map_err(|error| self.0.with_request_id(error))
     }
 }
 
@@ -43,24 +43,24 @@ impl S3Host for Door {
 
 impl Call {
     /// Checks that the client has a right on a resource.
-    pub(super) fn may(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, Failure> {
+    pub(super) fn may(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, ApiError> {
         self.service.authorize(&self.principal.get(), right, resource).map_err(|error| {
             if matches!(error, Error::Denied(Denial::NoToken(_) | Denial::WriteToken { .. })) {
-                return failure!(AccessDenied, "This request needs a key pair with the {} right. Ask the node's operator.", right.name());
+                return api_error!(AccessDenied, "This request needs a key pair with the {} right. Ask the node's operator.", right.name());
             }
             error.into()
         })
     }
 
-    async fn secret_of(&self, access_key: &str) -> Result<SecretKey, Failure> {
+    async fn secret_of(&self, access_key: &str) -> Result<SecretKey, ApiError> {
         let known = self.service.access_key(access_key).await?.ok_or_else(|| {
-            failure!(InvalidAccessKeyId, "This node does not know that access key. docs/s3.md lists the key pairs that a node accepts.")
+            api_error!(InvalidAccessKeyId, "This node does not know that access key. docs/s3.md lists the key pairs that a node accepts.")
         })?;
         Ok(self.access_key.get_or_init(|| known).secret.as_str().into())
     }
 
     /// Runs after the signature was checked, and before the body is read.
-    async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), Failure> {
+    async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), ApiError> {
         let (operation, bucket, owner) = (asked.s3_op().name(), asked.s3_path().get_bucket_name(), self.service.buckets.owner);
         let proven = asked.credentials().and(self.access_key.get()).and_then(|key| key.principal);
         self.principal.set(proven.unwrap_or_else(|| Principal::anonymous(Transport::of(&self.request).looks_local)));
@@ -78,14 +78,14 @@ impl Call {
             && self.may(Right::Read, resource).is_ok_and(|exposure| exposure == Exposure::Public);
         let is_welcome = self.header("origin").is_some_and(|origin| self.guards.origins.allow(origin, ""));
         self.is_shared.set(is_proven || is_public || is_welcome);
-        if let Err(failure) = allowed {
-            return if is_public { Ok(()) } else { Err(failure) };
+        if let Err(error) = allowed {
+            return if is_public { Ok(()) } else { Err(error) };
         }
         if ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"].contains(&operation) {
             validation::check_plain(self)?;
         }
         if self.header("x-amz-expected-bucket-owner").is_some_and(|owner| Some(owner) != self.owner().id.as_deref()) {
-            return Err(failure!(AccessDenied, "The bucket has another owner than the request expects."));
+            return Err(api_error!(AccessDenied, "The bucket has another owner than the request expects."));
         }
         // The node makes this bucket at its first use. At the start it may not have heard yet that the bucket is there.
         if let Some(first) = self.service.settings.bucket.as_deref().filter(|first| bucket.is_none_or(|bucket| bucket == *first)) {
@@ -98,7 +98,7 @@ impl Call {
     }
 
     /// Checks the rights that an operation needs. It reads with the right on the node, which a public bucket does not give.
-    fn may_do(&self, operation: &str, resource: Resource<'_>) -> Result<Exposure, Failure> {
+    fn may_do(&self, operation: &str, resource: Resource<'_>) -> Result<Exposure, ApiError> {
         let may_read = || self.may(Right::Read, Resource::Node);
         match operation {
             // Clients call these before or during an upload.
@@ -110,10 +110,10 @@ impl Call {
         }
     }
 
-    fn pass_guards(&self) -> Result<(), Failure> {
+    fn pass_guards(&self) -> Result<(), ApiError> {
         let (guards, head) = (&self.guards, self.request.head());
         let names_bucket = self.header("host").and_then(|host| guards.hosts.subdomain(host)).is_some();
         let host = if names_bucket { Ok(()) } else { guards.hosts.check(head) };
-        host.and_then(|()| guards.origins.check(head)).map_err(|problem| failure!(AccessDenied, "{problem}"))
+        host.and_then(|()| guards.origins.check(head)).map_err(|problem| api_error!(AccessDenied, "{problem}"))
     }
 }

@@ -23,7 +23,7 @@ use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
 use send_wrapper::SendWrapper;
 
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::frames::Reframer;
 use super::{Call, Door, validation};
 
@@ -56,7 +56,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
     if let Some(answer) = preflight(&call) {
         return Ok(request.into_response(answer));
     }
-    let answer = ask(&call).await.or_else(|failure| call.named(failure).to_http_response()).map_err(Problem::internal)?;
+    let answer = ask(&call).await.or_else(|error| call.with_request_id(error).to_http_response()).map_err(Problem::internal)?;
     let answer = call.answer.take().unwrap_or_else(|| outgoing(&call, answer));
     if let Some(given_up) = request.conn_data::<GivenUp>().filter(|_| !answer.status().is_success()) {
         given_up.hold(call.body.clone());
@@ -75,9 +75,9 @@ fn preflight(call: &Call) -> Option<HttpResponse> {
     Some(answer.finish())
 }
 
-async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, Failure> {
+async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
     if call.request.method() == Method::OPTIONS {
-        return Err(failure!(InvalidRequest, "OPTIONS needs the header Access-Control-Request-Method."));
+        return Err(api_error!(InvalidRequest, "OPTIONS needs the header Access-Control-Request-Method."));
     }
     validation::validate(call)?;
     let door = Door(SendWrapper::new(Rc::clone(call)));
@@ -89,14 +89,14 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, Failure> {
     service.build().call(incoming(call)?).await.map_err(|error| Error::internal(format_args!("{error:?}")).into())
 }
 
-fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, Failure> {
+fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, ApiError> {
     let target = call.request.uri().path_and_query().map_or("/", |target| target.as_str());
     let head = http1::Request::builder().method(call.request.method().as_str()).uri(target);
     let head = call.request.headers().iter().fold(head, |head, (name, value)| head.header(name.as_str(), value.as_bytes()));
     // `s3s` answers 411 to a stream of unknown length, so a request without a body needs an empty one.
     let has_body = call.header("content-length").or_else(|| call.header("transfer-encoding")).is_some();
     let body = if has_body { body_of(Rc::clone(call)).into() } else { s3s::Body::empty() };
-    head.body(body).map_err(|error| failure!(InvalidRequest, "The request cannot be read: {error}."))
+    head.body(body).map_err(|error| api_error!(InvalidRequest, "The request cannot be read: {error}."))
 }
 
 fn body_of(call: Rc<Call>) -> StreamingBlob {

@@ -9,7 +9,7 @@ use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::Bucket;
 use s3s::{S3Request, S3Response, dto};
 
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::read::find;
 use super::{Answer, Call, REGION, timestamp};
 
@@ -17,8 +17,8 @@ use super::{Answer, Call, REGION, timestamp};
 const MAX_BUCKETS: usize = 10_000;
 
 impl Call {
-    pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Failure> {
-        self.service.buckets.bucket(name)?.ok_or_else(Failure::no_bucket)
+    pub(super) fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
+        self.service.buckets.bucket(name)?.ok_or_else(ApiError::no_bucket)
     }
 
     /// The owner of all buckets here.
@@ -28,15 +28,15 @@ impl Call {
     }
 
     /// Whether the request's canned access control list is the public one.
-    fn wants_public(&self) -> Result<bool, Failure> {
+    fn wants_public(&self) -> Result<bool, ApiError> {
         match self.header("x-amz-acl") {
             Some("private") => Ok(false),
             Some("public-read") => Ok(true),
-            _ => Err(failure!(NotImplemented, "The only access control lists here are the canned private and public-read.")),
+            _ => Err(api_error!(NotImplemented, "The only access control lists here are the canned private and public-read.")),
         }
     }
 
-    fn grants(&self, bucket: &str) -> Result<Vec<dto::Grant>, Failure> {
+    fn grants(&self, bucket: &str) -> Result<Vec<dto::Grant>, ApiError> {
         let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
             grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
             permission: Some(dto::Permission::from_static(permission)),
@@ -62,7 +62,7 @@ pub(super) async fn create_bucket(call: &Call, request: S3Request<dto::CreateBuc
     let name = &request.input.bucket;
     Object::new(name, "").validate().map_err(Error::Object)?;
     if request.input.object_lock_enabled_for_bucket == Some(true) {
-        return Err(failure!(NotImplemented, "This node has no object lock."));
+        return Err(api_error!(NotImplemented, "This node has no object lock."));
     }
     let is_public = request.input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
     if is_public {
@@ -105,7 +105,7 @@ pub(super) async fn get_object_lock_configuration(
     call: &Call,
     request: S3Request<dto::GetObjectLockConfigurationInput>,
 ) -> Answer<dto::GetObjectLockConfigurationOutput> {
-    call.bucket(&request.input.bucket).and(Err(failure!(ObjectLockConfigurationNotFoundError, "This node has no object lock.")))
+    call.bucket(&request.input.bucket).and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node has no object lock.")))
 }
 
 pub(super) async fn get_bucket_acl(call: &Call, request: S3Request<dto::GetBucketAclInput>) -> Answer<dto::GetBucketAclOutput> {
@@ -128,7 +128,7 @@ pub(super) async fn put_object_acl(call: &Call, request: S3Request<dto::PutObjec
     let dto::PutObjectAclInput { bucket, key, version_id, .. } = request.input;
     find(call, &bucket, &key, version_id.as_deref())?;
     if call.wants_public()? != call.bucket(&bucket)?.config.is_public {
-        return Err(failure!(NotImplemented, "An object is as public as its bucket. Change the bucket, or use another one."));
+        return Err(api_error!(NotImplemented, "An object is as public as its bucket. Change the bucket, or use another one."));
     }
     Ok(S3Response::new(Default::default()))
 }

@@ -15,7 +15,7 @@ use s3s::crypto::{Checksum as _, Md5};
 use s3s::{StdError, TrailingHeaders};
 
 use super::Call;
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 
 /// The beginning of the headers with checksums.
 pub(super) const CHECKSUM: &str = "x-amz-checksum-";
@@ -65,12 +65,14 @@ impl Algorithm {
     }
 
     /// The algorithm of the checksum that a request has, announces or asks for.
-    pub(super) fn of(call: &Call) -> Result<Option<Self>, Failure> {
+    pub(super) fn of(call: &Call) -> Result<Option<Self>, ApiError> {
         let sent = Self::ALL.into_iter().find(|algorithm| call.header(algorithm.header()).is_some());
         let named = ["x-amz-trailer", "x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"].iter().find_map(|name| call.header(name));
         let Some(name) = named.filter(|_| sent.is_none()).map(str::to_ascii_lowercase) else { return Ok(sent) };
         let known = Self::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
-        known.map(Some).ok_or_else(|| failure!(InvalidRequest, "This node knows the checksums CRC32, CRC32C, CRC64NVME, SHA1 and SHA256."))
+        known
+            .map(Some)
+            .ok_or_else(|| api_error!(InvalidRequest, "This node knows the checksums CRC32, CRC32C, CRC64NVME, SHA1 and SHA256."))
     }
 }
 
@@ -107,7 +109,7 @@ pub(super) fn hex(md5: Md5) -> String {
     format!("{:032x}", u128::from_be_bytes(md5.finalize()))
 }
 
-fn bad_digest(name: &str) -> Failure {
+fn bad_digest(name: &str) -> ApiError {
     Error::Digest(name.to_owned()).into()
 }
 
@@ -124,13 +126,13 @@ pub(super) struct Intake<'a> {
 
 impl<'a> Intake<'a> {
     /// Admits the body of the request. It gets a checksum by `algorithm`, unless the request names another.
-    pub(super) async fn of_body(call: &'a Call, algorithm: Option<Algorithm>) -> Result<Self, Failure> {
+    pub(super) async fn of_body(call: &'a Call, algorithm: Option<Algorithm>) -> Result<Self, ApiError> {
         let length = call.header("x-amz-decoded-content-length").or_else(|| call.header("content-length"));
         Self::new(call, length.and_then(|length| length.parse().ok()), algorithm).await
     }
 
     /// Admits so many bytes.
-    pub(super) async fn new(call: &'a Call, announced: Option<u64>, algorithm: Option<Algorithm>) -> Result<Self, Failure> {
+    pub(super) async fn new(call: &'a Call, announced: Option<u64>, algorithm: Option<Algorithm>) -> Result<Self, ApiError> {
         let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
         blobs.check_size(least)?;
         let quota = UploadQuota::of(&call.principal.get(), &call.service, least).await?;
@@ -139,7 +141,7 @@ impl<'a> Intake<'a> {
     }
 
     /// Counts a chunk and passes it on.
-    pub(super) fn take(&mut self, chunk: Result<Bytes, Failure>) -> Result<Bytes, Failure> {
+    pub(super) fn take(&mut self, chunk: Result<Bytes, ApiError>) -> Result<Bytes, ApiError> {
         let chunk = self.quota.take(chunk?)?;
         self.call.buffered.set(0);
         self.size += chunk.len() as u64;
@@ -150,16 +152,16 @@ impl<'a> Intake<'a> {
     }
 
     /// Checks length and checksums, and charges the client's grant. Returns the entity tag and the checksum.
-    pub(super) async fn finish(self, trailers: Option<TrailingHeaders>) -> Result<Facts, Failure> {
+    pub(super) async fn finish(self, trailers: Option<TrailingHeaders>) -> Result<Facts, ApiError> {
         let Self { call, size, .. } = self;
         if let Some(announced) = self.announced.filter(|announced| *announced != size) {
-            return Err(failure!(IncompleteBody, "The body has {size} bytes instead of {announced}; nothing was written."));
+            return Err(api_error!(IncompleteBody, "The body has {size} bytes instead of {announced}; nothing was written."));
         }
         let (tag, checksum) = (hex(self.md5), self.summer.finish());
         // The digests of a copy's request are those of its empty body.
         if let Some(sent) = call.header("content-md5").filter(|_| call.header("x-amz-copy-source").is_none()) {
             let sent = STANDARD.decode(sent).ok().and_then(|sent| sent.try_into().ok()).map(u128::from_be_bytes);
-            let sent = sent.ok_or_else(|| failure!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
+            let sent = sent.ok_or_else(|| api_error!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
             if format!("{sent:032x}") != tag {
                 return Err(bad_digest("Content-MD5"));
             }
@@ -177,11 +179,13 @@ impl<'a> Intake<'a> {
 }
 
 /// Why a body ended early. `s3s` does not export the types of these errors, so their texts have to do.
-pub(super) fn cut(error: StdError) -> Failure {
+pub(super) fn cut(error: StdError) -> ApiError {
     match error.to_string() {
         why if why.contains("Sha256Mismatch") => bad_digest("x-amz-content-sha256"),
-        why if why.contains("SignatureMismatch") => failure!(SignatureDoesNotMatch, "A frame has a wrong signature; nothing was written."),
-        why if why.contains("timed out") => failure!(RequestTimeout, "The body arrived too slowly; nothing was written."),
-        why => failure!(IncompleteBody, "The body cannot be read to its end ({why}); nothing was written."),
+        why if why.contains("SignatureMismatch") => {
+            api_error!(SignatureDoesNotMatch, "A frame has a wrong signature; nothing was written.")
+        }
+        why if why.contains("timed out") => api_error!(RequestTimeout, "The body arrived too slowly; nothing was written."),
+        why => api_error!(IncompleteBody, "The body cannot be read to its end ({why}); nothing was written."),
     }
 }

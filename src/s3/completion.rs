@@ -14,7 +14,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::checksums::{Algorithm, COMPOSITE, FULL, Facts, KIND, Summer, hex, with_checksum};
 use super::conditions::{Preconditions, unwritten};
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::write::noted_tag;
 use super::{Answer, Call, layout};
 
@@ -43,7 +43,7 @@ pub(super) async fn complete_multipart_upload(
 }
 
 /// Publishes the object, and returns its facts.
-async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: OwnedMutexGuard<()>) -> Result<Facts, Failure> {
+async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: OwnedMutexGuard<()>) -> Result<Facts, ApiError> {
     let (bucket, key) = (&input.bucket, &input.key);
     let (upload, mut plan) = call.service.multipart.find(&input.upload_id, bucket, key).await?;
     call.bucket(bucket)?;
@@ -51,7 +51,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
     let parts = choose(named, &upload.parts(0, MAX_PARTS.into()).await.map_err(upload_error)?)?;
     let size: u64 = parts.iter().map(|part| part.size).sum();
     if input.mpu_object_size.is_some_and(|announced| announced.try_into() != Ok(size)) {
-        return Err(failure!(InvalidRequest, "The parts have {size} bytes, not as many as the request says."));
+        return Err(api_error!(InvalidRequest, "The parts have {size} bytes, not as many as the request says."));
     }
     if let Some((algorithm, sum)) = Algorithm::ALL.iter().find_map(|algorithm| Some((algorithm, call.header(algorithm.header())?))) {
         let kind = plan.object.facts.remove(KIND).unwrap_or_else(|| if sum.contains('-') { COMPOSITE } else { FULL }.to_owned());
@@ -67,9 +67,9 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
 }
 
 /// The parts that the client names, if they can make an object.
-fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<StoredPart>, Failure> {
+fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<StoredPart>, ApiError> {
     if !named.is_sorted_by_key(|part| part.part_number) {
-        return Err(failure!(InvalidPartOrder, "List the parts in the order of their numbers."));
+        return Err(api_error!(InvalidPartOrder, "List the parts in the order of their numbers."));
     }
     // A client that sent a part again may list it again. The last entry counts.
     let named = named.chunk_by(|one, other| one.part_number == other.part_number).filter_map(<[_]>::last);
@@ -77,12 +77,12 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
         let (number, tag) = (named.part_number.unwrap_or_default(), named.e_tag.as_ref().map(dto::ETag::value));
         let part = stored.binary_search_by_key(&number, |part| part.number.into()).ok().map(|at| stored[at].clone());
         let part = part.filter(|part| part.facts.get(TAG).map(String::as_str) == tag);
-        part.ok_or_else(|| failure!(InvalidPart, "Part {number} was not uploaded, or has another entity tag."))
+        part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or has another entity tag."))
     });
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
-    let (_, others) = parts.split_last().ok_or_else(|| failure!(MalformedXML, "List at least one part."))?;
+    let (_, others) = parts.split_last().ok_or_else(|| api_error!(MalformedXML, "List at least one part."))?;
     match others.iter().find(|part| part.size < MIN_PART) {
-        Some(part) => Err(failure!(EntityTooSmall, "Part {} has less than 5 MiB, and is not the last.", part.number)),
+        Some(part) => Err(api_error!(EntityTooSmall, "Part {} has less than 5 MiB, and is not the last.", part.number)),
         None => Ok(parts),
     }
 }

@@ -6,7 +6,7 @@ use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome};
 use gossip_cdn_service::read::Found;
 use s3s::dto::Timestamp;
 
-use super::errors::Failure;
+use super::errors::ApiError;
 use super::read::tag_of;
 use super::{Call, timestamp};
 
@@ -17,7 +17,7 @@ fn names(header: &str, tag: &str) -> bool {
 
 /// Judges the headers whose names follow `prefix`, in the order of RFC 9110 section 13.2.2. Returns whether the object
 /// differs from the one that the client has.
-pub(super) fn is_modified(call: &Call, prefix: &str, found: &Found) -> Result<bool, Failure> {
+pub(super) fn is_modified(call: &Call, prefix: &str, found: &Found) -> Result<bool, ApiError> {
     let header = |name: &str| if prefix.is_empty() { call.header(name) } else { call.header(&[prefix, name].concat()) };
     let is_named = |name| header(name).map(|header| names(header, tag_of(&found.payload).value()));
     let date = |name| httpdate::parse_http_date(header(name)?).ok();
@@ -28,7 +28,7 @@ pub(super) fn is_modified(call: &Call, prefix: &str, found: &Found) -> Result<bo
         if_modified_since: date("if-modified-since"),
     };
     match conditions.evaluate(found.version.stamp, call.now()) {
-        ReadOutcome::Failed => Err(Failure::precondition()),
+        ReadOutcome::Failed => Err(ApiError::precondition()),
         outcome @ (ReadOutcome::Proceed | ReadOutcome::NotModified) => Ok(outcome == ReadOutcome::Proceed),
     }
 }
@@ -50,7 +50,7 @@ impl<'a> Preconditions<'a> {
 
     /// The condition of the write. The core knows payloads by their hashes, so this judges the present winner, and lets
     /// a later one pass only if any object would.
-    pub(super) fn condition(&self, call: &Call, bucket: &str, key: &str) -> Result<Condition, Failure> {
+    pub(super) fn condition(&self, call: &Call, bucket: &str, key: &str) -> Result<Condition, ApiError> {
         if *self == Self::default() {
             return Ok(Condition::default());
         }
@@ -71,6 +71,6 @@ impl<'a> Preconditions<'a> {
 }
 
 /// Why an object was not written. S3 answers `If-Match` with 404 if there is no object.
-pub(super) fn unwritten(error: Error, needs_object: bool) -> Failure {
-    if needs_object && matches!(error, Error::Precondition(None)) { Failure::no_key() } else { error.into() }
+pub(super) fn unwritten(error: Error, needs_object: bool) -> ApiError {
+    if needs_object && matches!(error, Error::Precondition(None)) { ApiError::no_key() } else { error.into() }
 }

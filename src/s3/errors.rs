@@ -10,31 +10,31 @@ use super::Call;
 
 /// Why a request failed.
 #[derive(Debug)]
-pub(super) struct Failure(pub(super) S3Error);
+pub(super) struct ApiError(pub(super) S3Error);
 
-/// A failure with S3's code and a sentence.
-macro_rules! failure {
+/// An error with S3's code and a sentence.
+macro_rules! api_error {
     ($code:ident, $($sentence:tt)+) => {
-        $crate::errors::Failure(s3s::S3Error::with_message(s3s::S3ErrorCode::$code, format!($($sentence)+)))
+        $crate::errors::ApiError(s3s::S3Error::with_message(s3s::S3ErrorCode::$code, format!($($sentence)+)))
     };
 }
-pub(crate) use failure;
+pub(crate) use api_error;
 
-impl Failure {
+impl ApiError {
     pub(super) fn no_bucket() -> Self {
-        failure!(NoSuchBucket, "There is no bucket of that name. Create it first.")
+        api_error!(NoSuchBucket, "There is no bucket of that name. Create it first.")
     }
 
     pub(super) fn no_key() -> Self {
-        failure!(NoSuchKey, "The bucket has no object with that key.")
+        api_error!(NoSuchKey, "The bucket has no object with that key.")
     }
 
     pub(super) fn precondition() -> Self {
-        failure!(PreconditionFailed, "A precondition of the request failed.")
+        api_error!(PreconditionFailed, "A precondition of the request failed.")
     }
 }
 
-impl<E: Into<Error>> From<E> for Failure {
+impl<E: Into<Error>> From<E> for ApiError {
     fn from(error: E) -> Self {
         use {ErrorKind as K, S3ErrorCode as Code};
         let error = error.into();
@@ -71,7 +71,7 @@ impl<E: Into<Error>> From<E> for Failure {
 
 impl Call {
     /// The error with the id under which the log has the request.
-    pub(super) fn named(&self, Failure(mut error): Failure) -> S3Error {
+    pub(super) fn with_request_id(&self, ApiError(mut error): ApiError) -> S3Error {
         error.set_request_id(request::id_of(&self.request));
         error
     }

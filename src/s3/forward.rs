@@ -16,7 +16,7 @@ use gossip_cdn_runtime::gossip;
 use gossip_cdn_service::multipart::{UploadId, upload_error};
 
 use super::Call;
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 
 /// How long the other node may take for a request. It may have to join many gigabytes.
 const PATIENCE: Duration = Duration::from_hours(1);
@@ -33,7 +33,7 @@ const MAX_ANSWER: usize = 32 << 20;
 type ListedUpload = (String, String, WallTime);
 
 /// Passes the request on if the upload is at another node. The call then has its answer, and the failure stops `s3s`.
-pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), Failure> {
+pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), ApiError> {
     let node = UploadId::read(id)?.node;
     if node == call.service.store.identity().id || gossip::caller_of(&call.request).is_some() {
         return Ok(());
@@ -55,11 +55,11 @@ pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), Failure> {
             () = death => {}
         }
     }
-    Err(failure!(ServiceUnavailable, "The node {node} has this upload and does not answer. Try again, or begin a new upload."))
+    Err(api_error!(ServiceUnavailable, "The node {node} has this upload and does not answer. Try again, or begin a new upload."))
 }
 
 /// The uploads under a prefix, at this node and at all that answer. A node that asks gets those of this one, as JSON.
-pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<Vec<ListedUpload>, Failure> {
+pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<Vec<ListedUpload>, ApiError> {
     let (node, mut uploads) = (call.service.store.identity().id, Vec::new());
     for upload in call.service.store.multiparts().await.map_err(upload_error)? {
         // An upload may end meanwhile.

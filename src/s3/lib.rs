@@ -48,13 +48,13 @@ use s3s::{S3Request, S3Response, S3Result};
 use send_wrapper::SendWrapper;
 
 pub use self::bridge::serve;
-use self::errors::Failure;
+use self::errors::ApiError;
 pub use self::validation::is_s3;
 
 /// The region that the node names. Clients may sign for any.
 const REGION: &str = "gossip";
 
-type Answer<T> = Result<S3Response<T>, Failure>;
+type Answer<T> = Result<S3Response<T>, ApiError>;
 
 /// One request, and what the node has found out about it.
 struct Call {
@@ -85,7 +85,7 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl s3s::S3 for Door {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                SendWrapper::new(Box::pin($module::$name(&self.0, request))).await.map_err(|failure| self.0.named(failure))
+                SendWrapper::new(Box::pin($module::$name(&self.0, request))).await.map_err(|error| self.0.with_request_id(error))
             })*
         }
     };

@@ -8,7 +8,7 @@ use gossip_cdn_store::{KeyQuery, ListedObject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{S3Request, S3Response, dto};
 
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::read::{NO_VERSION, tag};
 use super::{Answer, Call, forward, timestamp};
 
@@ -34,13 +34,13 @@ struct AnswerPage {
 }
 
 /// The length of a page, if the client asks for at most so many entries.
-pub(super) fn limit(most: Option<i32>) -> Result<usize, Failure> {
+pub(super) fn limit(most: Option<i32>) -> Result<usize, ApiError> {
     let most = most.map_or(Ok(MAX_PAGE), usize::try_from);
-    most.map(|most| most.min(MAX_PAGE)).map_err(|_| failure!(InvalidArgument, "The length of a page cannot be negative."))
+    most.map(|most| most.min(MAX_PAGE)).map_err(|_| api_error!(InvalidArgument, "The length of a page cannot be negative."))
 }
 
 impl Listing {
-    fn of(call: &Call, bucket: &str, most: Option<i32>) -> Result<Self, Failure> {
+    fn of(call: &Call, bucket: &str, most: Option<i32>) -> Result<Self, ApiError> {
         call.bucket(bucket)?;
         let [prefix, delimiter, encoding] =
             ["prefix", "delimiter", "encoding-type"].map(|name| call.parameter(name).unwrap_or_default().to_owned());
@@ -59,7 +59,7 @@ impl Listing {
         self.text(&self.delimiter).filter(|delimiter| !delimiter.is_empty())
     }
 
-    fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, Failure> {
+    fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, ApiError> {
         let (page, owner) = (call.service.buckets.keys(bucket, self.query(after))?, has_owners.then(|| call.owner()));
         let listed = |object: ListedObject| dto::Object {
             key: self.text(&object.key),
@@ -99,7 +99,7 @@ pub(super) async fn list_objects_v2(call: &Call, request: S3Request<dto::ListObj
     let dto::ListObjectsV2Input { bucket, continuation_token, encoding_type, fetch_owner, max_keys, start_after, .. } = request.input;
     let listing = Listing::of(call, &bucket, max_keys)?;
     let cursor = URL_SAFE_NO_PAD.decode(continuation_token.as_deref().unwrap_or_default()).ok().and_then(|key| String::from_utf8(key).ok());
-    let cursor = cursor.ok_or_else(|| failure!(InvalidArgument, "This continuation token does not belong to this list."))?;
+    let cursor = cursor.ok_or_else(|| api_error!(InvalidArgument, "This continuation token does not belong to this list."))?;
     let page = listing.page(call, &bucket, start_after.as_deref().unwrap_or_default().max(&cursor), fetch_owner == Some(true))?;
     Ok(S3Response::new(dto::ListObjectsV2Output {
         name: Some(bucket),

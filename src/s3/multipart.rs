@@ -7,7 +7,7 @@ use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};
 
 use super::checksums::{Algorithm, COMPOSITE, FULL, Facts, Intake, KIND, with_checksum};
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::write::{chunks, described, noted_tag};
 use super::{Answer, Call, list, read, timestamp};
 
@@ -39,11 +39,11 @@ async fn put_part(
     call: &Call,
     (upload, number): (Multipart, i32),
     mut intake: Intake<'_>,
-    mut chunks: impl Stream<Item = Result<Bytes, Failure>> + Unpin,
+    mut chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
     trailers: Option<TrailingHeaders>,
-) -> Result<Facts, Failure> {
+) -> Result<Facts, ApiError> {
     let number = number.try_into().ok().filter(|number| (1..=MAX_PARTS).contains(number));
-    let number = number.ok_or_else(|| failure!(InvalidArgument, "Parts have the numbers 1 to {MAX_PARTS}."))?;
+    let number = number.ok_or_else(|| api_error!(InvalidArgument, "Parts have the numbers 1 to {MAX_PARTS}."))?;
     let mut part = upload.write_part().await.map_err(upload_error)?;
     while let Some(chunk) = chunks.next().await {
         part = part.write(&intake.take(chunk)?).await.map_err(upload_error)?;
@@ -69,10 +69,10 @@ pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::Upload
     let range = match copy_source_range.as_deref().map(dto::Range::parse) {
         None => 0..size,
         Some(Ok(dto::Range::Int { last: Some(last), .. })) if last >= size => {
-            return Err(failure!(InvalidRange, "The source has {size} bytes."));
+            return Err(api_error!(InvalidRange, "The source has {size} bytes."));
         }
         Some(Ok(dto::Range::Int { first, last: Some(last) })) if first <= last => first..last + 1,
-        Some(_) => return Err(failure!(InvalidArgument, "Write the range of a copy as bytes=first-last.")),
+        Some(_) => return Err(api_error!(InvalidArgument, "Write the range of a copy as bytes=first-last.")),
     };
     let bytes = read::bytes(call, &found, range.clone()).await?;
     let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.facts)).await?;

@@ -14,7 +14,7 @@ use send_wrapper::SendWrapper;
 
 use super::checksums::{CHECKSUM, Facts, KIND, with_checksum};
 use super::conditions::is_modified;
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::{Answer, Call, layout, list, seconds, timestamp};
 
 /// S3's name for the one version of an object in a bucket without versioning.
@@ -35,27 +35,27 @@ pub(super) fn facts_of(payload: &Payload) -> &Facts {
 }
 
 /// Checks that a key and a version can name an object. The empty key holds the settings of the bucket.
-pub(super) fn check_name(key: &str, version: Option<&str>) -> Result<(), Failure> {
+pub(super) fn check_name(key: &str, version: Option<&str>) -> Result<(), ApiError> {
     match version {
-        _ if key.is_empty() => Err(failure!(InvalidArgument, "A key cannot be empty.")),
+        _ if key.is_empty() => Err(api_error!(InvalidArgument, "A key cannot be empty.")),
         None | Some(NO_VERSION | "") => Ok(()),
-        Some(_) => Err(failure!(NoSuchVersion, "Buckets have no versioning here. Leave the version out.")),
+        Some(_) => Err(api_error!(NoSuchVersion, "Buckets have no versioning here. Leave the version out.")),
     }
 }
 
 /// The winner of a key.
-pub(super) fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, Failure> {
+pub(super) fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
     check_name(key, version)?;
-    call.service.find_live(call.service.buckets.id(bucket, key))?.map_or_else(|| call.bucket(bucket).and(Err(Failure::no_key())), Ok)
+    call.service.find_live(call.service.buckets.id(bucket, key))?.map_or_else(|| call.bucket(bucket).and(Err(ApiError::no_key())), Ok)
 }
 
 /// The source of a copy, if it meets the conditions of the request.
-pub(super) fn source(call: &Call, source: &dto::CopySource) -> Result<Found, Failure> {
+pub(super) fn source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
     let dto::CopySource::Bucket { bucket, key, version_id } = source else {
-        return Err(failure!(NotImplemented, "The source of a copy must be a bucket and a key."));
+        return Err(api_error!(NotImplemented, "The source of a copy must be a bucket and a key."));
     };
     let found = find(call, bucket, key, version_id.as_deref())?;
-    if is_modified(call, "x-amz-copy-source-", &found)? { Ok(found) } else { Err(Failure::precondition()) }
+    if is_modified(call, "x-amz-copy-source-", &found)? { Ok(found) } else { Err(ApiError::precondition()) }
 }
 
 /// The bytes of a range, for a copy.
@@ -63,13 +63,13 @@ pub(super) async fn bytes(
     call: &Call,
     found: &Found,
     range: Range<u64>,
-) -> Result<impl Stream<Item = Result<Bytes, Failure>> + Unpin, Failure> {
+) -> Result<impl Stream<Item = Result<Bytes, ApiError>> + Unpin, ApiError> {
     let opened = call.service.open(found, range.start).await?;
     Ok(Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into()))))
 }
 
 /// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
-fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), Failure> {
+fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), ApiError> {
     let (Payload { size, media_type, object, .. }, facts) = (&found.payload, facts_of(&found.payload));
     let tag = format!("\"{}\"", tag_of(&found.payload).value());
     let mut headers = HeaderMap::with_capacity(8);
@@ -78,7 +78,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     if !is_modified(call, "", found)? {
         let mut error = S3Error::new(S3ErrorCode::NotModified);
         error.set_headers(headers);
-        return Err(Failure(error));
+        return Err(ApiError(error));
     }
     // Shared caches must not give a signed answer to others, or keep it beyond the end of its URL.
     add(&mut headers, "vary", "Authorization, Origin");
@@ -93,7 +93,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
         (None, None) => (None, None),
         (Some(range), None) => (Some(range.check(*size).map_err(|_| Error::Range(*size))?), None),
         (None, Some(number)) => part_of(found, number, &mut headers)?.unzip(),
-        (Some(_), Some(_)) => return Err(failure!(InvalidRequest, "Ask for a range or for a part, not for both.")),
+        (Some(_), Some(_)) => return Err(api_error!(InvalidRequest, "Ask for a range or for a part, not for both.")),
     };
     let is_wanted = range.is_none() && call.header("x-amz-checksum-mode").is_some();
     for (name, value) in
@@ -111,8 +111,8 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
 }
 
 /// The bytes and the checksum of a part; `None` if it is the whole object.
-fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Facts)>, Failure> {
-    let (facts, missing) = (facts_of(&found.payload), || failure!(InvalidPart, "The object has no part {number}."));
+fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Facts)>, ApiError> {
+    let (facts, missing) = (facts_of(&found.payload), || api_error!(InvalidPart, "The object has no part {number}."));
     let Some(parts) = layout::parts(facts, found.payload.size) else { return if number == 1 { Ok(None) } else { Err(missing()) } };
     add(headers, "x-amz-mp-parts-count", &parts.len().to_string());
     facts.get(KIND).inspect(|kind| add(headers, KIND, kind));

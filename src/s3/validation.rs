@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use actix_web::HttpRequest;
 use actix_web::http::{Method, header};
 
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::{Call, seconds};
 
 /// Parameters that only S3 clients send.
@@ -39,49 +39,49 @@ pub fn is_s3(request: &HttpRequest) -> bool {
 }
 
 /// Refuses what the node does not do, and signatures that do not cover enough.
-pub(super) fn validate(call: &Call) -> Result<(), Failure> {
+pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     let headers = call.request.headers();
     if let Some(name) = ["content-type", "date", "x-amz-date"].into_iter().find(|name| headers.get_all(*name).count() > 1) {
-        return Err(failure!(InvalidArgument, "A request may have only one header {name}."));
+        return Err(api_error!(InvalidArgument, "A request may have only one header {name}."));
     }
     if let Some((name, _)) =
         headers.iter().find(|(name, value)| name.as_str().starts_with("x-amz-") && str::from_utf8(value.as_bytes()).is_err())
     {
-        return Err(failure!(InvalidArgument, "The value of {name} is not UTF-8."));
+        return Err(api_error!(InvalidArgument, "The value of {name} is not UTF-8."));
     }
     let is_form = || call.header("content-type").is_some_and(|text| text.to_ascii_lowercase().contains("multipart/form-data"));
     if call.request.method() == Method::POST && is_form() {
-        return Err(failure!(NotImplemented, "This node takes no POST forms. Use a presigned PUT."));
+        return Err(api_error!(NotImplemented, "This node takes no POST forms. Use a presigned PUT."));
     }
     let mut names = headers.keys().map(|name| name.as_str()).chain(call.parameters.iter().map(|(name, _)| name.as_str()));
     names.find(|name| UNMET.iter().any(|start| name.starts_with(start))).map_or_else(|| check_signature(call), |name| Err(unmet(name)))
 }
 
 /// Refuses a plain write or delete with an unknown parameter. It stands for an operation that `s3s` does not know.
-pub(super) fn check_plain(call: &Call) -> Result<(), Failure> {
+pub(super) fn check_plain(call: &Call) -> Result<(), ApiError> {
     let is_plain = |name: &str| PLAIN.iter().any(|start| name.starts_with(start)) && !name.ends_with("-source");
     call.parameters.iter().find(|(name, _)| !is_plain(&name.to_ascii_lowercase())).map_or(Ok(()), |(name, _)| Err(unmet(name)))
 }
 
-fn unmet(name: &str) -> Failure {
-    failure!(NotImplemented, "This node does not do what {name:?} asks for; nothing was changed.")
+fn unmet(name: &str) -> ApiError {
+    api_error!(NotImplemented, "This node does not do what {name:?} asks for; nothing was changed.")
 }
 
-fn check_signature(call: &Call) -> Result<(), Failure> {
+fn check_signature(call: &Call) -> Result<(), ApiError> {
     let headers = call.request.headers();
     let (in_query_2, in_query_4) = (call.parameter("Signature").is_some(), call.parameter("X-Amz-Signature").is_some());
     if headers.get_all(header::AUTHORIZATION).count() + usize::from(in_query_2) + usize::from(in_query_4) > 1 {
-        return Err(failure!(InvalidArgument, "A request may have only one signature."));
+        return Err(api_error!(InvalidArgument, "A request may have only one signature."));
     }
     match call.header("authorization") {
         Some(text) if text.starts_with("AWS ") => check_date(call),
         Some(text) => match text.split("SignedHeaders=").collect::<Vec<_>>()[..] {
             [_, rest] => check_signed(call, rest.split(',').next().unwrap_or_default()),
-            _ => Err(failure!(AuthorizationHeaderMalformed, "Authorization must be an AWS signature of version 2 or 4.")),
+            _ => Err(api_error!(AuthorizationHeaderMalformed, "Authorization must be an AWS signature of version 2 or 4.")),
         },
         None if in_query_4 => {
             let life = call.parameter("X-Amz-Expires").and_then(|life| life.parse().ok()).filter(|life| (1..=MAX_PRESIGNED).contains(life));
-            life.ok_or_else(|| failure!(AccessDenied, "A presigned URL must last between a second and a week."))?;
+            life.ok_or_else(|| api_error!(AccessDenied, "A presigned URL must last between a second and a week."))?;
             check_signed(call, call.parameter("X-Amz-SignedHeaders").unwrap_or_default())
         }
         None => Ok(()),
@@ -89,27 +89,27 @@ fn check_signature(call: &Call) -> Result<(), Failure> {
 }
 
 /// Checks that a signature of version 4 covers all of S3's headers.
-fn check_signed(call: &Call, signed: &str) -> Result<(), Failure> {
+fn check_signed(call: &Call, signed: &str) -> Result<(), ApiError> {
     let mut covered = BTreeSet::new();
     if !signed.split(';').all(|name| covered.insert(name)) {
-        return Err(failure!(AuthorizationHeaderMalformed, "A signature may name each header only once."));
+        return Err(api_error!(AuthorizationHeaderMalformed, "A signature may name each header only once."));
     }
     let names = call.request.headers().keys().map(|name| name.as_str());
     let mut needed = names.filter(|name| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && *name != "x-amz-content-sha256");
     match needed.find(|name| !covered.contains(name)) {
-        Some(name) => Err(failure!(AccessDenied, "The signature does not cover the header {name}.")),
+        Some(name) => Err(api_error!(AccessDenied, "The signature does not cover the header {name}.")),
         None => Ok(()),
     }
 }
 
 /// Checks the date of a request with a signature of version 2.
-fn check_date(call: &Call) -> Result<(), Failure> {
+fn check_date(call: &Call) -> Result<(), ApiError> {
     let text = call.header("x-amz-date").or_else(|| call.header("date")).unwrap_or_default();
     let date = httpdate::parse_http_date(&text.replace("+0000", "GMT").replace("UTC", "GMT")).unwrap_or(SystemTime::UNIX_EPOCH);
     let skew = seconds(call.now()).duration_since(date).unwrap_or_else(|ahead| ahead.duration());
     if skew <= MAX_SKEW {
         Ok(())
     } else {
-        Err(failure!(RequestTimeTooSkewed, "The date of the request is over 15 minutes off. Set the clocks."))
+        Err(api_error!(RequestTimeTooSkewed, "The date of the request is over 15 minutes off. Set the clocks."))
     }
 }

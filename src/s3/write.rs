@@ -12,7 +12,7 @@ use s3s::{S3Request, S3Response, TrailingHeaders, dto};
 
 use super::checksums::{Algorithm, FULL, Facts, Intake, KIND, cut, with_checksum};
 use super::conditions::{Preconditions, unwritten};
-use super::errors::{Failure, failure};
+use super::errors::{ApiError, api_error};
 use super::read::{self, check_name};
 use super::{Answer, Call, timestamp};
 
@@ -22,7 +22,7 @@ const MAX_DELETES: usize = 1000;
 const DELETES_AT_ONCE: usize = 64;
 
 /// The object and the media type that the headers of a request describe.
-pub(super) fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object, String), Failure> {
+pub(super) fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object, String), ApiError> {
     call.bucket(bucket)?;
     check_name(key, None)?;
     // The AWS SDK for JavaScript moves metadata into the query of a presigned URL. There it replaces a header.
@@ -39,12 +39,12 @@ pub(super) fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object,
     match call.header("content-type").filter(|declared| !declared.is_empty()) {
         None => Ok((object, media::media_type(None, Some(key))?)),
         Some(declared) if declared.len() <= MAX_TEXT && !declared.contains(char::is_control) => Ok((object, declared.to_owned())),
-        Some(_) => Err(failure!(InvalidArgument, "Content-Type may have {MAX_TEXT} bytes, and no control character.")),
+        Some(_) => Err(api_error!(InvalidArgument, "Content-Type may have {MAX_TEXT} bytes, and no control character.")),
     }
 }
 
 /// The bytes of a request, without their frames.
-pub(super) fn chunks(body: Option<dto::StreamingBlob>) -> impl Stream<Item = Result<Bytes, Failure>> + Unpin {
+pub(super) fn chunks(body: Option<dto::StreamingBlob>) -> impl Stream<Item = Result<Bytes, ApiError>> + Unpin {
     stream::iter(body).flatten().map_err(cut)
 }
 
@@ -57,9 +57,9 @@ async fn put(
     call: &Call,
     (mut object, media_type): (Object, String),
     mut intake: Intake<'_>,
-    chunks: impl Stream<Item = Result<Bytes, Failure>> + Unpin,
+    chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
     trailers: Option<TrailingHeaders>,
-) -> Result<Facts, Failure> {
+) -> Result<Facts, ApiError> {
     let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
     let mut facts = intake.finish(trailers).await?;
     facts.extend(Algorithm::among(&facts).map(|_| (KIND.to_owned(), FULL.to_owned())));
@@ -86,7 +86,7 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
     let (size, source) = (found.payload.size, found.payload.object.clone().unwrap_or_default());
     if metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE) {
         if (source.bucket, source.key) == (bucket, key) {
-            return Err(failure!(InvalidRequest, "A copy of an object onto itself must replace its metadata."));
+            return Err(api_error!(InvalidRequest, "A copy of an object onto itself must replace its metadata."));
         }
         (object.headers, media_type) = (source.headers, found.payload.media_type.clone());
     }
@@ -98,7 +98,7 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
 }
 
 /// Succeeds also if there is no such object, as in S3.
-async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), Failure> {
+async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), ApiError> {
     check_name(key, version)?;
     call.service.buckets.delete(bucket, key, &expected.condition(call, bucket, key)?).await?;
     Ok(())
@@ -115,7 +115,7 @@ pub(super) async fn delete_objects(call: &Call, request: S3Request<dto::DeleteOb
     let (bucket, dto::Delete { objects, quiet }) = (&request.input.bucket, request.input.delete);
     call.bucket(bucket)?;
     if objects.len() > MAX_DELETES {
-        return Err(failure!(MalformedXML, "One request may delete at most {MAX_DELETES} keys."));
+        return Err(api_error!(MalformedXML, "One request may delete at most {MAX_DELETES} keys."));
     }
     let one = async |dto::ObjectIdentifier { key, version_id, e_tag, size, last_modified_time: modified }| {
         let expected = Preconditions { tag: e_tag.as_ref().map(dto::ETag::value), other_tag: None, size, modified };
@@ -126,7 +126,7 @@ pub(super) async fn delete_objects(call: &Call, request: S3Request<dto::DeleteOb
         match outcome {
             Ok(()) if quiet == Some(true) => {}
             Ok(()) => output.deleted.get_or_insert_default().push(dto::DeletedObject { key, version_id, ..Default::default() }),
-            Err(Failure(error)) => {
+            Err(ApiError(error)) => {
                 let (code, message) = (Some(error.code().as_str().to_owned()), error.message().map(str::to_owned));
                 output.errors.get_or_insert_default().push(dto::Error { code, key, message, version_id });
             }

@@ -31,11 +31,11 @@ pub enum LogFormat {
 /// A filter of the log that cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("--log: {0}; write for example info, or info,gossip_cdn=debug")]
-pub struct BadFilter(#[from] ParseError);
+pub struct FilterError(#[from] ParseError);
 
 /// Starts the log of this process. Call it once. `filter` is a level, and levels of targets: `info`, or
 /// `info,gossip_cdn=debug`. Drop the result before the process ends: that writes the last lines.
-pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, BadFilter> {
+pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, FilterError> {
     // With this kind of filter, only a line's place in the code decides whether it is logged. So this is decided once.
     // The crate s3s logs every refusal as an error, and signatures at `debug`.
     let filter = filter.parse::<Targets>()?.with_target("s3s", tracing_subscriber::filter::LevelFilter::OFF);

@@ -20,7 +20,7 @@ use indicatif::ProgressBar;
 use super::WantedBlob;
 use super::part::Pipe;
 use crate::client::{self, Client};
-use crate::error::CommandFault;
+use crate::error::CommandError;
 
 /// Most attempts in a row that bring no byte.
 const ATTEMPTS: u32 = 5;
@@ -40,21 +40,21 @@ const SEGMENTS_PER_NODE: u64 = 4;
 pub(super) enum Break {
     /// The node has other bytes under that name now.
     Changed,
-    Fault(CommandFault),
+    Fault(CommandError),
 }
 
-impl From<CommandFault> for Break {
-    fn from(fault: CommandFault) -> Self {
-        Self::Fault(fault)
+impl From<CommandError> for Break {
+    fn from(error: CommandError) -> Self {
+        Self::Fault(error)
     }
 }
 
 /// Why one attempt stopped.
 enum Setback {
     /// Another attempt may help.
-    Passing(CommandFault),
+    Passing(CommandError),
     /// The node asks to come back after this time.
-    Busy(Duration, CommandFault),
+    Busy(Duration, CommandError),
     Final(Break),
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn fetch(nodes: &[Client], wanted: &WantedBlob, pipe: &mut Pipe
     };
     while let Some(piece) = pieces.next().await {
         let piece = piece?;
-        pipe.push(&piece).map_err(|error| CommandFault::of_output(&error))?;
+        pipe.push(&piece).map_err(|error| CommandError::of_output(&error))?;
         bar.set_position(pipe.taken);
     }
     Ok(())
@@ -106,14 +106,14 @@ impl Hand {
     fn fail(&self, setback: Setback) {
         let failures = self.failures.get();
         self.failures.set(failures + 1);
-        let (pause, fault) = match setback {
-            Setback::Passing(fault) => (PAUSE * 2_u32.pow(failures.min(ATTEMPTS)), fault),
-            Setback::Busy(pause, fault) => (pause, fault),
+        let (pause, error) = match setback {
+            Setback::Passing(error) => (PAUSE * 2_u32.pow(failures.min(ATTEMPTS)), error),
+            Setback::Busy(pause, error) => (pause, error),
             Setback::Final(why) => return *self.out.borrow_mut() = Some(why),
         };
         self.pause.set(pause);
         if failures + 1 >= ATTEMPTS {
-            *self.out.borrow_mut() = Some(fault.into());
+            *self.out.borrow_mut() = Some(error.into());
         }
     }
 }
@@ -142,7 +142,7 @@ impl<'a> Crew<'a> {
                         hand.pause.set(Duration::ZERO);
                         return Ok(Some((bytes, (range, Some((hand, body))))));
                     }
-                    Err(fault) => hand.fail(Setback::Passing(fault)),
+                    Err(error) => hand.fail(Setback::Passing(error)),
                 }
             }
             if let Some((_, mut body)) = reading {
@@ -206,8 +206,8 @@ struct BytesAnswer {
 }
 
 impl BytesAnswer {
-    /// The next wanted bytes, at least one. A fault if the connection ended early.
-    async fn next(&mut self) -> Result<Bytes, CommandFault> {
+    /// The next wanted bytes, at least one. A error if the connection ended early.
+    async fn next(&mut self) -> Result<Bytes, CommandError> {
         while let Some(mut bytes) = client::chunk(&mut self.response).await? {
             let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
             self.skip -= skipped as u64;
@@ -216,7 +216,7 @@ impl BytesAnswer {
                 return Ok(wanted);
             }
         }
-        Err(CommandFault::Failed("the connection ended early".into()))
+        Err(CommandError::Failed("the connection ended early".into()))
     }
 }
 

@@ -15,7 +15,7 @@ use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
 use crate::Outcome;
 use crate::bucket::{self, KeyRef};
 use crate::client::Client;
-use crate::error::{CommandFault, Tally};
+use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, entries, printable, text_of};
 use gossip_cdn_schema::keys::escaped;
 
@@ -38,7 +38,7 @@ impl FolderUpload<'_> {
         let mut bucket = bucket::make(client, name).await?;
         // Only an upload tells how many copies there are.
         let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
-        let present = present.inspect_err(|fault| screen.note(&format!("all files are sent, because the node gives no list: {fault}")));
+        let present = present.inspect_err(|error| screen.note(&format!("all files are sent, because the node gives no list: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
         screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
         if self.publishes && bucket["public"] == false {
@@ -53,19 +53,19 @@ impl FolderUpload<'_> {
     }
 
     /// The paths of the files in the folder. Each file needs one of its own.
-    fn paths(&self) -> Result<BTreeSet<&str>, CommandFault> {
+    fn paths(&self) -> Result<BTreeSet<&str>, CommandError> {
         let mut paths = BTreeSet::new();
         for source in &self.sources {
             let path =
-                source.below.as_deref().ok_or_else(|| CommandFault::Usage("standard input needs a --name to go into a bucket".into()))?;
+                source.below.as_deref().ok_or_else(|| CommandError::Usage("standard input needs a --name to go into a bucket".into()))?;
             if !paths.insert(path) {
-                return Err(CommandFault::Usage(format!("two files would become {}: upload them to different folders", printable(path))));
+                return Err(CommandError::Usage(format!("two files would become {}: upload them to different folders", printable(path))));
             }
         }
         Ok(paths)
     }
 
-    async fn present(&self, client: &Client, paths: &BTreeSet<&str>) -> Result<Present, CommandFault> {
+    async fn present(&self, client: &Client, paths: &BTreeSet<&str>) -> Result<Present, CommandError> {
         let (mut pages, prefix, mut present) = (self.to.pages(!self.is_one_file), self.to.prefix(), Present::new());
         let read = |object: &Value| {
             let path = object["key"].as_str()?.strip_prefix(&prefix).filter(|path| paths.contains(path))?;
@@ -78,12 +78,12 @@ impl FolderUpload<'_> {
     }
 
     /// Uploads the files that differ, and returns their number.
-    async fn send(&self, screen: &Screen, client: &Client, order: &UploadOrder, present: &Present) -> Result<usize, CommandFault> {
+    async fn send(&self, screen: &Screen, client: &Client, order: &UploadOrder, present: &Present) -> Result<usize, CommandError> {
         let bar = screen.bar("all files", Some(self.sources.iter().filter_map(|source| source.size).sum()));
         let one = async |source: &UploadSource| {
             let differs = !is_present(source, present).await;
-            if differs && let Some(fault) = upload_one(screen, client, order, Ok(source.clone())).await?.stored.lacks_copies(order) {
-                return Err(fault);
+            if differs && let Some(error) = upload_one(screen, client, order, Ok(source.clone())).await?.stored.lacks_copies(order) {
+                return Err(error);
             }
             bar.inc(source.size.unwrap_or_default());
             Ok(usize::from(differs))

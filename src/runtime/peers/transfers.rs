@@ -258,21 +258,21 @@ async fn fetch_large(
         let fetching = fetch_part(client, store, head, holder, (missing, Arc::new(part)));
         match throttle.count(range.end - range.start, fetching).await {
             // Another transfer has the part, and this holder is too slow to get another one for now.
-            Err(PartFault::Lost) if !incoming.is_over() => return Err(FetchFault::Busy),
-            Ok(()) | Err(PartFault::Lost) => {}
-            Err(PartFault::Failed(fault)) => return Err(fault),
+            Err(PartError::Lost) if !incoming.is_over() => return Err(FetchFault::Busy),
+            Ok(()) | Err(PartError::Lost) => {}
+            Err(PartError::Failed(fault)) => return Err(fault),
         }
     }
 }
 
 /// Why a transfer did not bring its part.
-enum PartFault {
+enum PartError {
     /// The part stalled and went to another transfer, or is no longer needed.
     Lost,
     Failed(FetchFault),
 }
 
-impl From<FetchFault> for PartFault {
+impl From<FetchFault> for PartError {
     fn from(fault: FetchFault) -> Self {
         Self::Failed(fault)
     }
@@ -284,13 +284,13 @@ async fn fetch_part(
     head: &Envelope<()>,
     holder: &Target,
     (missing, part): (&Missing, Arc<Part>),
-) -> Result<(), PartFault> {
+) -> Result<(), PartError> {
     let range = part.range();
     let request = PayloadRequest { hash: missing.hash, offset: range.start, end: range.end };
     let mut pace = Pace::start();
     let mut response = tokio::select! {
         response = post(client, holder, "/gossip/payload", head, request) => response?,
-        () = part.lost() => return Err(PartFault::Lost),
+        () = part.lost() => return Err(PartError::Lost),
     };
     let (pieces, received) = mpsc::channel(PIECES);
     let receiver = Arc::clone(&part);
@@ -316,8 +316,8 @@ async fn fetch_part(
     match receiving.await.map_err(|_| FetchFault::Local)? {
         Ok(()) => Ok(()),
         Err(ReceiveFault::WrongBytes) => Err(FetchFault::WrongBytes.into()),
-        Err(ReceiveFault::TakenOver) => Err(PartFault::Lost),
-        Err(ReceiveFault::Ended) if part.is_lost() => Err(PartFault::Lost),
+        Err(ReceiveFault::TakenOver) => Err(PartError::Lost),
+        Err(ReceiveFault::Ended) if part.is_lost() => Err(PartError::Lost),
         Err(ReceiveFault::Ended) if silent => Err(FetchFault::Unreachable.into()),
         Err(ReceiveFault::Ended) => Err(FetchFault::ShortBody.into()),
         Err(ReceiveFault::Local(fault)) => Err(local(missing, &fault).into()),
