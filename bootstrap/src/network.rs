@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Disk, Found};
 use crate::events::Change;
-use crate::registry::{Registry, Shown, Taken};
+use crate::registry::{Listing, Registry, Taken};
 
 /// The state that all requests share.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl Network {
     }
 
     /// All members.
-    pub fn shown(&self) -> Vec<Shown> {
+    pub fn shown(&self) -> Vec<Listing> {
         let now = self.clock.now().instant;
         self.registry().shown(now)
     }

@@ -34,7 +34,7 @@ pub const SILENCE: Duration = Duration::from_secs(15);
 /// A member is forgotten when it has not renewed for this long.
 pub const MEMORY: Duration = Duration::from_secs(24 * 3600);
 /// An exchange is shown for this long.
-pub const EXCHANGE_SHOWN: Duration = Duration::from_secs(60);
+pub const EXCHANGE_RETENTION: Duration = Duration::from_secs(60);
 /// Most members remembered.
 pub const MAX_MEMBERS: usize = 10_000;
 /// Most exchanges remembered of one member: those of about half a minute.
@@ -82,7 +82,7 @@ pub enum Taken {
 
 /// A member as it is shown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shown {
+pub struct Listing {
     /// Its claim, with the state that the registry judges.
     pub member: Member,
     /// Its last report, if it sent one since the start of this process.
@@ -215,7 +215,7 @@ impl Registry {
         let forgotten = self.members.extract_if(.., |_, held| now.since(held.heard) >= MEMORY).map(|(id, _)| id);
         self.unsaved.extend(forgotten);
         for (id, held) in &mut self.members {
-            held.exchanges.retain(|_, said| now.since(said.instant) < EXCHANGE_SHOWN);
+            held.exchanges.retain(|_, said| now.since(said.instant) < EXCHANGE_RETENTION);
             if held.state(now) == MemberState::Dead && !held.dead {
                 held.dead = true;
                 self.unsaved.insert(*id);
@@ -243,9 +243,9 @@ impl Registry {
     }
 
     /// All members, in the order of their ids.
-    pub fn shown(&self, now: Instant) -> Vec<Shown> {
-        let fresh = |said: &Now| now.since(said.instant) < EXCHANGE_SHOWN;
-        let shown = |held: &Entry| Shown {
+    pub fn shown(&self, now: Instant) -> Vec<Listing> {
+        let fresh = |said: &Now| now.since(said.instant) < EXCHANGE_RETENTION;
+        let shown = |held: &Entry| Listing {
             member: Member { state: held.state(now), ..held.claim.clone() },
             report: held.report.clone(),
             last_seen: held.last_seen,

@@ -48,7 +48,7 @@ pub(crate) struct Client {
     /// The query of a shared link, which goes with every read.
     share: Option<String>,
     /// How long the head of an answer may take.
-    pub(crate) patience: Duration,
+    pub(crate) time_limit: Duration,
 }
 
 impl Client {
@@ -60,7 +60,7 @@ impl Client {
             .disable_redirects()
             .add_default_header((header::USER_AGENT, concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"))))
             .finish();
-        Self { http, node, token, share: None, patience: HEAD }
+        Self { http, node, token, share: None, time_limit: HEAD }
     }
 
     /// Adds the admin token from the node's data folder, if no token was given and this user can read it. Otherwise the
@@ -123,7 +123,7 @@ impl Client {
     /// Waits for an answer of any status.
     pub(crate) async fn answer(&self, sent: SendClientRequest) -> Result<ClientResponse, CommandError> {
         // The request's own timeout would cut a body that takes longer.
-        let answer = tokio::time::timeout(self.patience, sent).await.unwrap_or(Err(SendRequestError::Timeout));
+        let answer = tokio::time::timeout(self.time_limit, sent).await.unwrap_or(Err(SendRequestError::Timeout));
         answer.map_err(|error| CommandError::of_send(&self.node, &error))
     }
 

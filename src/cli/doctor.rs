@@ -21,7 +21,7 @@ const CLOCK_WARN: Duration = Duration::from_secs(5);
 /// If they differ by more, everything that is written gets a wrong date.
 const CLOCK_FAIL: Duration = Duration::from_secs(600);
 /// How long a check may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `doctor`.
 #[derive(Debug, Args)]
@@ -82,7 +82,7 @@ impl Finding {
 pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     let DoctorArgs { json, connection } = arguments;
     let mut client = connection.client();
-    client.patience = PATIENCE;
+    client.time_limit = TIMEOUT;
     let mut findings = Vec::new();
     let reached = reachable(&client, &mut findings).await;
     if reached {

@@ -89,7 +89,7 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     let SayArgs { text, ordered, wait, media_type, json, connection } = arguments;
     let wait = wait.or(ordered.then_some(WAIT));
     let mut client = connection.client();
-    client.patience += Duration::try_from_secs_f64(wait.unwrap_or_default()).unwrap_or_default();
+    client.time_limit += Duration::try_from_secs_f64(wait.unwrap_or_default()).unwrap_or_default();
     let body = if text == "-" { standard_input()? } else { text.into_bytes() };
     let query = [
         ("channel", Some(if ordered { "ordered" } else { "causal" }.into())),

@@ -27,7 +27,7 @@ use gossip_cdn_protocol::placement::layout::{CopyCount, MAX_ZONE, PlacementConfi
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::admin_token::AdminToken;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
-use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, Patience};
+use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
 use gossip_cdn_service::auth::NO_SECRET;
 use gossip_cdn_service::{Audience, Settings};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
@@ -149,7 +149,7 @@ pub struct NodeConfig {
     /// Most uploads at the same time.
     pub max_uploads: usize,
     /// How long to wait for clients.
-    pub patience: Patience,
+    pub client_timeout: ClientTimeout,
     /// Disk space kept free.
     pub reserve: Reserve,
     /// Most bytes of payloads; if `None`, only the reserve limits them.
@@ -233,7 +233,7 @@ impl NodeConfig {
             new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
-            patience: Patience {
+            client_timeout: ClientTimeout {
                 idle: Duration::from_secs(within("--client-idle", client_idle, 1, CLIENT_IDLE_MOST)?),
                 rate: within("--client-rate", client_rate, Size(0), CLIENT_RATE_MOST)?.0,
             },
@@ -331,7 +331,7 @@ impl NodeConfig {
             key_pair: self.key_pair.as_ref().map(|(key, secret)| (key.clone(), secret.reveal().into())),
             bucket: self.bucket.clone(),
             plain_tokens: self.plain_tokens,
-            patience: self.patience,
+            client_timeout: self.client_timeout,
             sites: self.sites.clone(),
         }
     }
@@ -502,7 +502,7 @@ mod tests {
         assert_eq!(config, NodeConfig::default());
         assert_eq!((config.listen, config.bootstrap, config.cluster.as_str()), (LISTEN, vec![BOOTSTRAP.to_owned()], CLUSTER));
         assert_eq!((config.max_blob, config.max_uploads, config.cache_bytes), (64 << 30, 256, 64 << 20));
-        assert_eq!((config.patience, config.workers, config.log.as_str()), (Patience::default(), None, "info"));
+        assert_eq!((config.client_timeout, config.workers, config.log.as_str()), (ClientTimeout::default(), None, "info"));
     }
 
     #[test]
@@ -553,7 +553,7 @@ mod tests {
         assert_eq!(config.bootstrap, ["http://b:1"]);
         assert_eq!(config.reserve, Reserve::Bytes(0));
         assert_eq!(config.scrub, Pace { interval: Some(Duration::from_secs(7 * 24 * 3600)), rate: 1 << 20 });
-        assert_eq!(config.patience, Patience { idle: Duration::from_secs(5), rate: 0 });
+        assert_eq!(config.client_timeout, ClientTimeout { idle: Duration::from_secs(5), rate: 0 });
         assert!(config.lan.is_some());
         let keys: Vec<_> = toml.lines().filter_map(|line| line.split(' ').next()).collect();
         let command = Cli::command();

@@ -460,7 +460,7 @@ fn serve(
             .wrap(from_fn(request::observe))
     };
     let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls) };
-    let on_connect = http::on_connect(config.patience.idle);
+    let on_connect = http::on_connect(config.client_timeout.idle);
     let server = serve::serve(listener, settings, app, move |connection, data| {
         on_connect(connection, data);
         gossip::on_connect(connection, data);

@@ -7,7 +7,7 @@ use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_protocol::grant::Right;
 use gossip_cdn_schema::blobs::written;
-use gossip_cdn_schema::buckets::{BucketShown, BucketsShown, KeysShown, ObjectShown};
+use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Error;
@@ -49,7 +49,7 @@ pub(crate) struct BucketChange {
 }
 
 /// Lists the buckets.
-#[utoipa::path(tag = "buckets", params(NamesQuery), responses((status = 200, description = "A page of buckets", body = BucketsShown)))]
+#[utoipa::path(tag = "buckets", params(NamesQuery), responses((status = 200, description = "A page of buckets", body = BucketsResponse)))]
 #[get("/-/buckets")]
 pub(crate) async fn list_buckets(
     request: HttpRequest,
@@ -60,12 +60,12 @@ pub(crate) async fn list_buckets(
     let found = service.buckets.list(&query.prefix, &query.after, limit + 1)?;
     let next = (found.len() > limit).then(|| found[limit - 1].name.clone());
     let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &service, bucket)).collect();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(BucketsShown { buckets, next }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(BucketsResponse { buckets, next }))
 }
 
 /// Lists the keys of a bucket.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NamesQuery),
-    responses((status = 200, description = "A page of keys", body = KeysShown),
+    responses((status = 200, description = "A page of keys", body = KeysResponse),
         (status = 404, description = "Unknown", content_type = "application/problem+json")))]
 #[get("/-/buckets/{bucket}")]
 pub(crate) async fn list_keys(
@@ -79,16 +79,16 @@ pub(crate) async fn list_keys(
     let page = service.buckets.keys(&name, KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? })?;
     let object = |ListedObject { key, stamp, hash, size, .. }| {
         let (id, created) = (service.buckets.id(&name, &key).to_string(), written(stamp, (service.wall)()));
-        ObjectShown { id, key, size, blake3: hash.to_string(), created }
+        ObjectResponse { id, key, size, blake3: hash.to_string(), created }
     };
     let objects = page.objects.into_iter().map(object).collect();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(KeysShown { bucket, folders: page.folders, objects, next: page.next }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(KeysResponse { bucket, folders: page.folders, objects, next: page.next }))
 }
 
 /// Makes a private bucket.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
-    responses((status = 201, description = "Made", body = BucketShown),
-        (status = 200, description = "It was there, and stays as it is", body = BucketShown)))]
+    responses((status = 201, description = "Made", body = BucketResponse),
+        (status = 200, description = "It was there, and stays as it is", body = BucketResponse)))]
 #[put("/-/buckets/{bucket}")]
 pub(crate) async fn make_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let is_new = service.buckets.make(authorized(&request, &service, Right::Write, &name)?).await?;
@@ -99,7 +99,7 @@ pub(crate) async fn make_bucket(request: HttpRequest, name: Path<String>, servic
 ///
 /// This needs the read right as well as the write right, because the client could read the bucket afterwards.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
-    responses((status = 200, description = "Changed", body = BucketShown),
+    responses((status = 200, description = "Changed", body = BucketResponse),
         (status = 404, description = "Unknown", content_type = "application/problem+json")))]
 #[patch("/-/buckets/{bucket}")]
 pub(crate) async fn change_bucket(
@@ -129,12 +129,12 @@ fn authorized<'a>(request: &HttpRequest, service: &Service, right: Right, name: 
     service.authorize(&principal(request), right, Resource::Bucket(service.buckets.owner, name)).and_then(|_| bucket_name(name))
 }
 
-fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketShown, Error> {
+fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketResponse, Error> {
     Ok(shown(request, service, service.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?))
 }
 
-fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> BucketShown {
-    BucketShown {
+fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> BucketResponse {
+    BucketResponse {
         url: origin_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
         public: bucket.config.is_public,

@@ -37,7 +37,7 @@ use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::stream::Stream;
-use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::{assets, endpoints, problem, request};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Exposure;
@@ -212,7 +212,7 @@ pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_we
         Ok(exposure) => exposure,
         Err(error) => {
             let problem = if is_payload { download::shared(error) } else { errors::HttpError::from(error) };
-            let body = Body::new(request.extract::<actix_web::web::Payload>().await?, Patience::default());
+            let body = Body::new(request.extract::<actix_web::web::Payload>().await?, ClientTimeout::default());
             request.conn_data::<GivenUp>().inspect(|given_up| given_up.hold(body));
             return Ok(request.error_response(problem));
         }

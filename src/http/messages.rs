@@ -20,10 +20,10 @@ use gossip_cdn_protocol::history::disk::{Order, Place};
 use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY, Message, MessageId};
 use gossip_cdn_protocol::io::{AdoptFault, Say, Standing};
 use gossip_cdn_schema::headers::essence;
-use gossip_cdn_schema::messages::{HistoryPage, MessageShown, Taken};
+use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body as Incoming;
-use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::UploadQuota;
@@ -78,8 +78,8 @@ fn channel_name(channel: Channel) -> &'static str {
     }
 }
 
-fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> Taken {
-    Taken {
+fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> AcceptedMessage {
+    AcceptedMessage {
         id: id.to_string(),
         origin: id.origin.to_string(),
         sequence: id.sequence,
@@ -90,12 +90,12 @@ fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> Taken {
     }
 }
 
-pub(crate) fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageShown {
+pub(crate) fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageResponse {
     let (body, encoding) = match message.body {
         Body::Text(text) => (text, None),
         Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64")),
     };
-    MessageShown {
+    MessageResponse {
         taken: accepted(message.id, place.is_some(), place.and_then(|place| place.order)),
         media_type: message.media_type,
         body,
@@ -124,8 +124,8 @@ pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
 
 /// Takes a message into the history.
 #[utoipa::path(tag = "messages", params(Manner), request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
-    responses((status = 201, description = "Delivered here; an ordered message is decided, and reads show it as delivered", body = Taken),
-        (status = 202, description = "Durable on this node, but not delivered yet", body = Taken),
+    responses((status = 201, description = "Delivered here; an ordered message is decided, and reads show it as delivered", body = AcceptedMessage),
+        (status = 202, description = "Durable on this node, but not delivered yet", body = AcceptedMessage),
         (status = 400, description = "Unknown channel, or a text that is not UTF-8", content_type = "application/problem+json"),
         (status = 413, description = "Larger than 64 KiB", content_type = "application/problem+json"),
         (status = 503, description = "Too many messages wait to be delivered", content_type = "application/problem+json")))]
@@ -143,10 +143,10 @@ pub(crate) async fn say(
     if content_length(request.headers()).is_some_and(|length| length > MAX_BODY as u64) {
         return Err(Error::MessageTooLarge.into());
     }
-    let patience = service.settings.patience;
+    let client_timeout = service.settings.client_timeout;
     let mut quota = UploadQuota::of(&auth::principal(&request), &service, 0).await?;
-    let incoming = Incoming::new(body, patience);
-    let body = match read(incoming.clone(), patience).await {
+    let incoming = Incoming::new(body, client_timeout);
+    let body = match read(incoming.clone(), client_timeout).await {
         Ok(body) => Body::of(quota.take(body)?),
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
@@ -194,10 +194,10 @@ fn claims_text(media_type: &str) -> bool {
     essence.starts_with("text/") || essence == "application/json" || essence.ends_with("+json")
 }
 
-async fn read(mut incoming: Incoming, patience: Patience) -> Result<Vec<u8>, Error> {
+async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<Vec<u8>, Error> {
     let mut body = Vec::new();
     while let Some(chunk) = incoming.next().await {
-        let chunk = chunk.map_err(|error| body::cut(error, patience))?;
+        let chunk = chunk.map_err(|error| body::cut(error, client_timeout))?;
         if body.len() + chunk.len() > MAX_BODY {
             return Err(Error::MessageTooLarge);
         }
@@ -226,7 +226,7 @@ pub(crate) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> 
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(page))
 }
 
-type PageOf = (Vec<MessageShown>, Option<String>);
+type PageOf = (Vec<MessageResponse>, Option<String>);
 
 fn delivered(history: Option<&History>, after: Option<&str>, limit: usize, me: NodeId) -> Result<PageOf, Error> {
     let after = after.map_or(Ok(0), |after| index_of(after, me))?;
@@ -250,7 +250,7 @@ async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeI
 
 /// Shows one message.
 #[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The message's name")), responses(
-    (status = 200, description = "The message", body = MessageShown),
+    (status = 200, description = "The message", body = MessageResponse),
     (status = 400, description = "Not a message's name", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
 #[get("/messages/{id}")]

@@ -10,7 +10,7 @@ use std::fmt::Display;
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get};
 use gossip_cdn_protocol::io::{MemberView, Status};
-use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Size, Text};
@@ -68,7 +68,7 @@ async fn content(service: &Service, origin: &str) -> Result<String, Error> {
     let (status, members) = (service.driver.status().await?, service.driver.members().await?);
     let list = service.store.list(&ListQuery { order: Order::Newest, limit: NEWEST, ..ListQuery::default() })?;
     let now = (service.wall)();
-    let blobs: Vec<Described> = list.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
+    let blobs: Vec<BlobResponse> = list.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
     let parts = [
         head(&status, service.store.usage().live_blobs),
         form(service, origin),
@@ -80,7 +80,7 @@ async fn content(service: &Service, origin: &str) -> Result<String, Error> {
 }
 
 /// The answer to a form: a page with the links.
-pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[Described]) -> HttpResponse {
+pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[BlobResponse]) -> HttpResponse {
     let body = format!(
         "<h1>Stored</h1><p class=\"lead\">On the disk of this node, and spreading to all others.</p><section class=\"card\">{}</section>\
          <p><a href=\"/\">Back to the node</a></p>",
@@ -124,7 +124,7 @@ fn form(service: &Service, origin: &str) -> String {
     format!("<section class=\"card\"><h2>Upload</h2>{form}</section>")
 }
 
-fn newest(blobs: &[Described], more: bool) -> String {
+fn newest(blobs: &[BlobResponse], more: bool) -> String {
     let rest = if more { "<p class=\"soft\">All of them: <a href=\"/blobs\">/blobs</a></p>" } else { "" };
     format!("<section class=\"card\"><h2>Newest blobs</h2>{}{rest}</section>", blob_list(blobs))
 }
@@ -152,11 +152,11 @@ fn people(members: &[MemberView]) -> String {
     format!("<section class=\"card\"><h2>Members</h2><ul>{shown}</ul>{rest}</section>")
 }
 
-fn blob_list(blobs: &[Described]) -> String {
+fn blob_list(blobs: &[BlobResponse]) -> String {
     if blobs.is_empty() {
         return "<p class=\"soft\">Nothing yet.</p>".to_owned();
     }
-    let entry = |blob: &Described| {
+    let entry = |blob: &BlobResponse| {
         let size = blob.size.map(|size| Size(size).to_string()).unwrap_or_default();
         let (url, name, created, id) = (Text(&blob.url), Text(blob.name()), &blob.created, &blob.id);
         format!("<li><a href=\"{url}\">{name}</a><span>{size} · <a href=\"/blobs/{id}/qr\">QR</a> · <time>{created}</time></span></li>")

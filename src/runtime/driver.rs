@@ -72,7 +72,7 @@ pub struct Driver {
     actions: FuturesUnordered<LocalBoxFuture<'static, Input>>,
     /// Resolves when the writer's queue has room again; `None` unless the queue was full.
     room: Option<LocalBoxFuture<'static, Room>>,
-    patience: Backoff,
+    time_limit: Backoff,
 }
 
 impl Driver {
@@ -93,9 +93,9 @@ impl Driver {
         let committed = Arc::new(Notify::new());
         let told = Arc::clone(&committed);
         store.on_commit(move || told.notify_one());
-        let (actions, patience) = (FuturesUnordered::new(), Backoff::default());
+        let (actions, time_limit) = (FuturesUnordered::new(), Backoff::default());
         let registrations = Registrations::default();
-        Ok(Self { core, messages, build, store, committed, peers, transfers, registrations, lan, actions, room: None, patience })
+        Ok(Self { core, messages, build, store, committed, peers, transfers, registrations, lan, actions, room: None, time_limit })
     }
 
     /// Runs until the core has left the network, or every [`Handle`] is gone.
@@ -144,9 +144,9 @@ impl Driver {
                     let why = ailment.ok().and_then(|ailment| ailment.clone()).map_or_else(String::new, |ailment| ailment.why);
                     self.core.fail(StoreFault(why));
                 }
-                Some(patience) = OptionFuture::from(mending.as_mut()), if !leaving => {
+                Some(time_limit) = OptionFuture::from(mending.as_mut()), if !leaving => {
                     mending = None;
-                    self.patience = patience;
+                    self.time_limit = time_limit;
                     self.resume();
                 }
                 Some(datagram) = OptionFuture::from(self.lan.as_mut().map(RunningLan::hear)), if !leaving => {
@@ -164,7 +164,7 @@ impl Driver {
         self.actions.clear();
         self.room = None;
         self.core.let_all_go();
-        Box::pin(mend(self.store.clone(), std::mem::take(&mut self.patience)))
+        Box::pin(mend(self.store.clone(), std::mem::take(&mut self.time_limit)))
     }
 
     /// Builds a new core from the store, which is open again.

@@ -97,9 +97,9 @@ impl Peers {
     }
 
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
-    async fn status(&self, from: NodeId, to: &Target, patience: Duration) -> Option<Bytes> {
+    async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {
         let url = url(from, to.key, &to.address, "/status");
-        let answer = send(self.nodes.get(url), Bytes::new(), patience, MAX_STATUS).await.ok()?;
+        let answer = send(self.nodes.get(url), Bytes::new(), time_limit, MAX_STATUS).await.ok()?;
         (answer.status == StatusCode::OK).then_some(answer.body)
     }
 }
@@ -117,11 +117,11 @@ pub async fn public_invitation(address: &str) -> Option<Result<Invitation, Strin
     Some(Ok(invitation))
 }
 
-/// Posts a message and returns the body of a 200. Sending, waiting and reading take at most `patience` together.
-async fn post(client: &Client, url: &str, json: Bytes, patience: Duration) -> Result<Bytes, CallFault> {
+/// Posts a message and returns the body of a 200. Sending, waiting and reading take at most `time_limit` together.
+async fn post(client: &Client, url: &str, json: Bytes, time_limit: Duration) -> Result<Bytes, CallFault> {
     // Otherwise awc names the encoding that it takes, in 27 bytes of each call.
     let request = client.post(url).content_type("application/json").no_decompress();
-    let Answered { status, content_type, body } = send(request, json, patience, MAX_BODY).await?;
+    let Answered { status, content_type, body } = send(request, json, time_limit, MAX_BODY).await?;
     if status == StatusCode::OK {
         return Ok(body);
     }
@@ -174,9 +174,9 @@ struct Answered {
 
 /// Sends a request and reads its answer, whose body has at most `most` bytes. If a refusal has an unreadable body, its
 /// status is enough.
-async fn send(request: ClientRequest, body: Bytes, patience: Duration, most: usize) -> Result<Answered, CallFault> {
+async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: usize) -> Result<Answered, CallFault> {
     let sending = async {
-        let mut answer = request.timeout(patience).send_body(body).await.map_err(|fault| {
+        let mut answer = request.timeout(time_limit).send_body(body).await.map_err(|fault| {
             tracing::debug!("no answer: {fault}");
             another_node(&fault).map_or(CallFault::Unreachable, CallFault::AnotherNode)
         })?;
@@ -189,7 +189,7 @@ async fn send(request: ClientRequest, body: Bytes, patience: Duration, most: usi
         };
         Ok(Answered { status, content_type, body })
     };
-    tokio::time::timeout(patience, sending).await.unwrap_or(Err(CallFault::Unreachable))
+    tokio::time::timeout(time_limit, sending).await.unwrap_or(Err(CallFault::Unreachable))
 }
 
 /// The node that has answered in place of the expected one, if that is the fault.

@@ -16,26 +16,26 @@ use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
-use super::{Call, Door, forward, validation};
+use super::{Api, Call, forward, validation};
 
 /// The operations that a public bucket allows to everybody.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
 
 #[async_trait::async_trait]
-impl S3Auth for Door {
+impl S3Auth for Api {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         SendWrapper::new(self.0.secret_of(access_key)).await.map_err(|error| self.0.with_request_id(error))
     }
 }
 
 #[async_trait::async_trait]
-impl S3Access for Door {
+impl S3Access for Api {
     async fn check(&self, asked: &mut S3AccessContext<'_>) -> S3Result<()> {
         SendWrapper::new(self.0.admit(asked)).await.map_err(|error| self.0.with_request_id(error))
     }
 }
 
-impl S3Host for Door {
+impl S3Host for Api {
     fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
         Ok(self.0.guards.hosts.subdomain(host).into_iter().fold(VirtualHost::new(host), VirtualHost::with_bucket))
     }

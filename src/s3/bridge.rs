@@ -25,7 +25,7 @@ use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
 use super::frames::Reframer;
-use super::{Call, Door, validation};
+use super::{Api, Call, validation};
 
 /// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
 const MAX_XML: usize = 4 << 20;
@@ -44,7 +44,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
     let call = Rc::new(Call {
         request: request.request().clone(),
         parameters: validation::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
-        body: Body::new(payload, service.settings.patience),
+        body: Body::new(payload, service.settings.client_timeout),
         service,
         guards,
         access_key: OnceCell::new(),
@@ -80,11 +80,11 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
         return Err(api_error!(InvalidRequest, "OPTIONS needs the header Access-Control-Request-Method."));
     }
     validation::validate(call)?;
-    let door = Door(SendWrapper::new(Rc::clone(call)));
-    let mut service = S3ServiceBuilder::new(door.clone());
-    service.set_auth(door.clone());
-    service.set_access(door.clone());
-    service.set_host(door);
+    let api = Api(SendWrapper::new(Rc::clone(call)));
+    let mut service = S3ServiceBuilder::new(api.clone());
+    service.set_auth(api.clone());
+    service.set_access(api.clone());
+    service.set_host(api);
     service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
     service.build().call(incoming(call)?).await.map_err(|error| Error::internal(format_args!("{error:?}")).into())
 }

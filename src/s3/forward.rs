@@ -19,9 +19,9 @@ use super::Call;
 use super::errors::{ApiError, api_error};
 
 /// How long the other node may take for a request. It may have to join many gigabytes.
-const PATIENCE: Duration = Duration::from_hours(1);
+const TIMEOUT: Duration = Duration::from_hours(1);
 /// How long it may take for its list of uploads.
-const LIST_PATIENCE: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check meanwhile that it is alive.
 const LOOK: Duration = Duration::from_secs(1);
 /// So many nodes are asked for their lists at once.
@@ -51,7 +51,7 @@ pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), ApiError> {
             }
         };
         tokio::select! {
-            answer = ask(call, target, body, PATIENCE) => call.answer.set(answer.map(HttpResponse::map_into_boxed_body)),
+            answer = ask(call, target, body, TIMEOUT) => call.answer.set(answer.map(HttpResponse::map_into_boxed_body)),
             () = death => {}
         }
     }
@@ -70,7 +70,7 @@ pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<V
         call.answer.set(Some(HttpResponse::Ok().json(&uploads)));
         return Ok(uploads);
     }
-    let asked = stream::iter(call.service.own_nodes(None).await?).map(|target| ask(call, target, BoxBody::new(()), LIST_PATIENCE));
+    let asked = stream::iter(call.service.own_nodes(None).await?).map(|target| ask(call, target, BoxBody::new(()), LIST_TIMEOUT));
     let mut answers = asked.buffer_unordered(ASKED_AT_ONCE);
     while let Some(answer) = answers.next().await {
         let theirs: Vec<ListedUpload> = answer.and_then(|answer| serde_json::from_slice(answer.body()).ok()).unwrap_or_default();
@@ -79,14 +79,15 @@ pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<V
     Ok(uploads)
 }
 
-async fn ask(call: &Call, target: Target, body: BoxBody, patience: Duration) -> Option<HttpResponse<Bytes>> {
+async fn ask(call: &Call, target: Target, body: BoxBody, time_limit: Duration) -> Option<HttpResponse<Bytes>> {
     let request = call.service.peers.passed_on(call.service.store.identity().id, &target, call.request.head());
     let asking = async {
-        let mut theirs = request.timeout(patience).send_body(body).await.inspect_err(|error| tracing::debug!("no answer: {error}")).ok()?;
+        let mut theirs =
+            request.timeout(time_limit).send_body(body).await.inspect_err(|error| tracing::debug!("no answer: {error}")).ok()?;
         let mut answer = HttpResponse::with_body(theirs.status(), theirs.body().limit(MAX_ANSWER).await.ok()?);
         *answer.headers_mut() = theirs.headers().clone();
         answer.headers_mut().remove(header::CONNECTION);
         Some(answer)
     };
-    tokio::time::timeout(patience, asking).await.ok()?
+    tokio::time::timeout(time_limit, asking).await.ok()?
 }

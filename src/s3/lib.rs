@@ -78,12 +78,12 @@ struct Call {
 
 /// A call as `s3s` sees it. That crate demands `Send`, but starts no task, so everything stays on the server's thread.
 #[derive(Clone)]
-struct Door(SendWrapper<Rc<Call>>);
+struct Api(SendWrapper<Rc<Call>>);
 
 macro_rules! operations {
     ($($module:ident::$name:ident($input:ident) -> $output:ident;)*) => {
         #[async_trait::async_trait]
-        impl s3s::S3 for Door {
+        impl s3s::S3 for Api {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
                 SendWrapper::new(Box::pin($module::$name(&self.0, request))).await.map_err(|error| self.0.with_request_id(error))
             })*

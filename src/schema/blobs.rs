@@ -12,7 +12,7 @@ use crate::links::link_of;
 
 /// The description of a blob.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct Described {
+pub struct BlobResponse {
     /// Its GUID.
     pub id: String,
     /// Its link at this node.
@@ -59,7 +59,7 @@ pub struct Described {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Page {
     /// The blobs.
-    pub blobs: Vec<Described>,
+    pub blobs: Vec<BlobResponse>,
     /// The cursor of the next page; null at the end.
     pub next: Option<String>,
 }
@@ -116,7 +116,7 @@ pub struct LiveVersion {
 
 /// The nodes that hold the winner's payload durably.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct HoldersShown {
+pub struct HoldersResponse {
     /// The blob.
     pub id: String,
     /// Its winner.
@@ -140,7 +140,7 @@ pub struct Holder {
     pub address: String,
 }
 
-impl Described {
+impl BlobResponse {
     /// Describes one version of a blob. `origin` is the base of its link, and `now` the latest date that it shows.
     pub fn new(origin: &str, blob: BlobId, version: VersionId, payload: Option<&Payload>, now: WallTime) -> Self {
         Self {

@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 /// A bucket.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct BucketShown {
+pub struct BucketResponse {
     /// Its name.
     pub name: String,
     /// Its link at this node, which ends in a slash.
@@ -20,29 +20,29 @@ pub struct BucketShown {
 
 /// A page of buckets.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct BucketsShown {
+pub struct BucketsResponse {
     /// The buckets, by name.
-    pub buckets: Vec<BucketShown>,
+    pub buckets: Vec<BucketResponse>,
     /// The `after` of the next page; null at the end.
     pub next: Option<String>,
 }
 
 /// A page of keys.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct KeysShown {
+pub struct KeysResponse {
     /// Their bucket.
-    pub bucket: BucketShown,
+    pub bucket: BucketResponse,
     /// The folders, each with the prefix and the delimiter.
     pub folders: Vec<String>,
     /// The objects, in the order of the bytes of their keys.
-    pub objects: Vec<ObjectShown>,
+    pub objects: Vec<ObjectResponse>,
     /// The `after` of the next page; null at the end.
     pub next: Option<String>,
 }
 
 /// An object in a list.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ObjectShown {
+pub struct ObjectResponse {
     /// Its GUID.
     pub id: String,
     /// Its whole key.

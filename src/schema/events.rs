@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 /// The data of an event. An event has the name of its schema, in lower case.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
-pub enum Shown {
+pub enum EventData {
     /// A record changed durably on this node: its blob was written or deleted, here or elsewhere.
     Record {
         /// The blob.

@@ -7,12 +7,12 @@ use utoipa::ToSchema;
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Members {
     /// The members that this node knows, itself included.
-    pub members: Vec<MemberShown>,
+    pub members: Vec<MemberResponse>,
 }
 
 /// A member.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct MemberShown {
+pub struct MemberResponse {
     /// Its identity.
     pub id: String,
     /// Its base URL.
@@ -47,7 +47,7 @@ pub struct Introduction {
 
 /// An invitation.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct InvitationShown {
+pub struct InvitationResponse {
     /// What the new node gets: `gossip-cdn node --join INVITATION`. Keep it secret.
     pub invitation: String,
     /// How many nodes may join with it.

@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 /// A message that was taken.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Taken {
+pub struct AcceptedMessage {
     /// Its name.
     pub id: String,
     /// The node that took it.
@@ -24,10 +24,10 @@ pub struct Taken {
 
 /// A message of the history.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct MessageShown {
+pub struct MessageResponse {
     /// Its name and state.
     #[serde(flatten)]
-    pub taken: Taken,
+    pub taken: AcceptedMessage,
     /// Media type of the body.
     pub media_type: String,
     /// The body: text, or base64 if `encoding` says so.
@@ -49,7 +49,7 @@ pub struct MessageShown {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HistoryPage {
     /// Delivered messages in the order in which this node delivered them, pending ones in the order of their names.
-    pub messages: Vec<MessageShown>,
+    pub messages: Vec<MessageResponse>,
     /// The cursor of the next page; null at the end. A page before the end may be short or empty.
     pub next: Option<String>,
     /// Whether this node has everything that a majority of the voters had.

@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 /// Placement as this node sees it.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct PlacementShown {
+pub struct PlacementResponse {
     /// How many nodes keep each payload: a number, or `all`.
     pub copies: String,
     /// After so many seconds other nodes take over from one that is dead or has left.
@@ -29,14 +29,14 @@ pub struct PlacementShown {
     /// The most copies that the other nodes could keep without this one.
     pub copies_elsewhere: usize,
     /// The nodes that keep payloads; none while `copies` is `all`.
-    pub nodes: Vec<SiteShown>,
+    pub nodes: Vec<CapacityResponse>,
     /// The object store of this node, if it has one.
-    pub object_store: Option<VaultShown>,
+    pub object_store: Option<ObjectStoreResponse>,
 }
 
 /// What a node has in its object store.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct VaultShown {
+pub struct ObjectStoreResponse {
     /// Bytes of the payloads there.
     pub bytes: u64,
     /// Those of them that are on the disk too.
@@ -51,7 +51,7 @@ pub struct VaultShown {
 
 /// What a node gives.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct SiteShown {
+pub struct CapacityResponse {
     /// Its id.
     pub id: String,
     /// Its base URL.

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 /// The status of a node.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct StatusShown {
+pub struct StatusResponse {
     /// Its identity.
     pub id: String,
     /// Its base URL.
@@ -57,11 +57,11 @@ pub struct StatusShown {
     /// Whether this node has everything that a majority of the voters of the message history had.
     pub synchronised: bool,
     /// What the node is doing in the message history.
-    pub transaction: TransactionShown,
+    pub transaction: TransactionResponse,
     /// The voters of the message history.
-    pub epoch: EpochShown,
+    pub epoch: EpochResponse,
     /// The message history on this node.
-    pub history: HistoryShown,
+    pub history: HistoryResponse,
     /// Counters since the start.
     pub counters: BTreeMap<&'static str, u64>,
     /// Payload bytes from other nodes, counted since the start.
@@ -69,7 +69,7 @@ pub struct StatusShown {
     /// Copies that do not match their hash.
     pub damage: Damage,
     /// The running scrub, or the last one.
-    pub scrub: ScrubShown,
+    pub scrub: ScrubResponse,
     /// The misbehaviour of peers.
     pub misbehaviour: Vec<Misbehaved>,
     /// The disk under the data folder; null if the system does not tell.
@@ -78,7 +78,7 @@ pub struct StatusShown {
 
 /// What the node is doing in the message history, in the states of the founding table.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct TransactionShown {
+pub struct TransactionResponse {
     /// The first state below that is not Connected.
     pub state: String,
     /// When the node entered it, in RFC 3339.
@@ -97,7 +97,7 @@ pub struct TransactionShown {
 
 /// An epoch of the message history.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct EpochShown {
+pub struct EpochResponse {
     /// Its number; 0 without a history.
     pub number: u64,
     /// The history; null without one.
@@ -112,7 +112,7 @@ pub struct EpochShown {
 
 /// The message history on a node.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct HistoryShown {
+pub struct HistoryResponse {
     /// Messages delivered here.
     pub messages: u64,
     /// Bytes of their bodies.
@@ -129,12 +129,12 @@ pub struct HistoryShown {
     pub set_aside: Vec<String>,
     /// Live members with other messages in a slot than this node; at most 16. Empty unless a node lies or a voter's
     /// disk has forgotten a vote.
-    pub forks: Vec<ForkShown>,
+    pub forks: Vec<ForkResponse>,
 }
 
 /// A member whose order of messages differs from this node's.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ForkShown {
+pub struct ForkResponse {
     /// Its node id.
     pub node: String,
     /// The first slot that differs, once the two nodes have found it.
@@ -181,7 +181,7 @@ pub struct Misbehaved {
 
 /// The progress of the running scrub, or the result of the last one.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ScrubShown {
+pub struct ScrubResponse {
     /// Whether one is running.
     pub running: bool,
     /// Payloads checked.

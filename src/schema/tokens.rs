@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 /// A token or a key pair.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct TokenShown {
+pub struct TokenResponse {
     /// Its id. For a key pair, this is the access key.
     pub id: String,
     /// Its name; may be empty.
@@ -31,14 +31,14 @@ pub struct TokenShown {
 
 /// The tokens of this node's owner.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct TokensShown {
+pub struct TokensResponse {
     /// In the order of their ends.
-    pub tokens: Vec<TokenShown>,
+    pub tokens: Vec<TokenResponse>,
 }
 
 /// A shared link.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ShareShown {
+pub struct ShareResponse {
     /// The link at this node. Its path and query work at every node of the same owner.
     pub url: String,
     /// When it ends.

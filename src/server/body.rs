@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::Sha256Digest;
 use sha2::{Digest as _, Sha256};
 
-use crate::timeout::{Left, Patience};
+use crate::timeout::{Budget, ClientTimeout};
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, PayloadError>>>>;
 
@@ -27,7 +27,7 @@ struct Inner {
 }
 
 /// The next chunk of a body, or its end; `None` if neither comes before the timeout.
-async fn next<P>(payload: &mut P, left: &mut Left) -> Option<Option<Result<Bytes, PayloadError>>>
+async fn next<P>(payload: &mut P, left: &mut Budget) -> Option<Option<Result<Bytes, PayloadError>>>
 where
     P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
@@ -36,8 +36,8 @@ where
 
 impl Body {
     /// Reads `payload` until it ends or the client times out.
-    pub fn new(payload: Payload, patience: Patience) -> Self {
-        let chunks = stream::unfold((payload, patience.begin()), |(mut payload, mut left)| async move {
+    pub fn new(payload: Payload, client_timeout: ClientTimeout) -> Self {
+        let chunks = stream::unfold((payload, client_timeout.begin()), |(mut payload, mut left)| async move {
             let chunk = match next(&mut payload, &mut left).await {
                 Some(chunk) => chunk?,
                 None => Err(PayloadError::Io(io::ErrorKind::TimedOut.into())),

@@ -1,7 +1,7 @@
 //! Timeouts for slow clients: an idle timeout combined with a minimum data rate.
 //!
-//! 1. A client starts with a budget of [`Patience::idle`]. Waiting for it uses the budget up, and each byte that
-//!    arrives gives back the time that it may take at [`Patience::rate`]. So a silent client times out after `idle`,
+//! 1. A client starts with a budget of [`ClientTimeout::idle`]. Waiting for it uses the budget up, and each byte that
+//!    arrives gives back the time that it may take at [`ClientTimeout::rate`]. So a silent client times out after `idle`,
 //!    and a slow one when it has fallen `idle` behind the rate. A client that keeps the rate never times out.
 //! 2. Only waiting for the client counts. A slow disk at this node does not use up the budget.
 //!
@@ -23,20 +23,20 @@ pub const CLIENT_RATE: u64 = 240;
 
 /// How long to wait for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Patience {
+pub struct ClientTimeout {
     /// The longest wait for a byte.
     pub idle: Duration,
     /// The minimum average rate in bytes a second; with 0, one byte in `idle` is enough.
     pub rate: u64,
 }
 
-impl Default for Patience {
+impl Default for ClientTimeout {
     fn default() -> Self {
         Self { idle: CLIENT_IDLE, rate: CLIENT_RATE }
     }
 }
 
-impl fmt::Display for Patience {
+impl fmt::Display for ClientTimeout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { idle, rate } = self;
         write!(f, "no data for {} seconds", idle.as_secs_f64())?;
@@ -44,22 +44,22 @@ impl fmt::Display for Patience {
     }
 }
 
-impl Patience {
+impl ClientTimeout {
     /// Starts to wait for a client.
-    pub(crate) fn begin(self) -> Left {
-        Left { of: self, left: self.idle }
+    pub(crate) fn begin(self) -> Budget {
+        Budget { of: self, left: self.idle }
     }
 }
 
 /// How much longer one client may keep the node waiting.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Left {
-    of: Patience,
+pub(crate) struct Budget {
+    of: ClientTimeout,
     /// At most `of.idle`.
     left: Duration,
 }
 
-impl Left {
+impl Budget {
     /// Waits for something from a client, and counts its bytes; `None` if the client times out first.
     pub(crate) async fn wait<F: Future>(&mut self, gift: F, bytes: impl FnOnce(&F::Output) -> usize) -> Option<F::Output> {
         let begin = Instant::now();
@@ -70,7 +70,7 @@ impl Left {
     }
 
     fn gain(&mut self, bytes: usize) {
-        let Patience { idle, rate } = self.of;
+        let ClientTimeout { idle, rate } = self.of;
         let nanos = (bytes as u64).saturating_mul(1_000_000_000).checked_div(rate);
         // Without a rate, any byte is enough.
         let gained = nanos.map_or(if bytes == 0 { Duration::ZERO } else { idle }, Duration::from_nanos);
@@ -85,8 +85,8 @@ mod tests {
     use super::*;
 
     /// After how long a client is given up that sends so many bytes every `pause`; `None` if it is not within an hour.
-    async fn given_up(patience: Patience, bytes: usize, pause: Duration) -> Option<Duration> {
-        let (mut left, begin) = (patience.begin(), Instant::now());
+    async fn given_up(client_timeout: ClientTimeout, bytes: usize, pause: Duration) -> Option<Duration> {
+        let (mut left, begin) = (client_timeout.begin(), Instant::now());
         while begin.elapsed() < Duration::from_secs(3600) {
             if left.wait(tokio::time::sleep(pause), |()| bytes).await.is_none() {
                 return Some(begin.elapsed());
@@ -95,14 +95,14 @@ mod tests {
         None
     }
 
-    const PATIENCE: Patience = Patience { idle: Duration::from_secs(30), rate: 240 };
+    const TIMEOUT: ClientTimeout = ClientTimeout { idle: Duration::from_secs(30), rate: 240 };
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
     async fn who_gives_nothing_is_given_up_after_the_longest_wait_and_who_dribbles_soon_after() {
-        assert_eq!(given_up(PATIENCE, 0, Duration::from_secs(100)).await.unwrap().as_secs(), 30);
+        assert_eq!(given_up(TIMEOUT, 0, Duration::from_secs(100)).await.unwrap().as_secs(), 30);
         for (bytes, within) in [(1, 31), (24, 34), (120, 61)] {
-            let after = given_up(PATIENCE, bytes, SECOND).await.unwrap().as_secs();
+            let after = given_up(TIMEOUT, bytes, SECOND).await.unwrap().as_secs();
             assert!((30..=within).contains(&after), "{bytes} bytes a second: {after} s");
         }
     }
@@ -110,31 +110,31 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_is_slow_but_honest_is_never_given_up() {
         for (bytes, pause) in [(240, SECOND), (5000, SECOND), (1400, 5 * SECOND), (7200, 29 * SECOND), (1, SECOND / 250)] {
-            assert_eq!(given_up(PATIENCE, bytes, pause).await, None, "{bytes} bytes every {pause:?}");
+            assert_eq!(given_up(TIMEOUT, bytes, pause).await, None, "{bytes} bytes every {pause:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_was_given_fast_buys_no_longer_wait_than_the_longest() {
-        let mut left = PATIENCE.begin();
+        let mut left = TIMEOUT.begin();
         assert!(left.wait(std::future::ready(()), |()| 1 << 30).await.is_some());
-        assert_eq!(left.left, PATIENCE.idle);
+        assert_eq!(left.left, TIMEOUT.idle);
     }
 
     #[tokio::test(start_paused = true)]
     async fn without_a_rate_one_byte_in_the_longest_wait_is_enough() {
-        let patience = Patience { rate: 0, ..PATIENCE };
-        assert_eq!(given_up(patience, 1, 29 * SECOND).await, None);
-        assert_eq!(given_up(patience, 0, 29 * SECOND).await, Some(30 * SECOND));
+        let client_timeout = ClientTimeout { rate: 0, ..TIMEOUT };
+        assert_eq!(given_up(client_timeout, 1, 29 * SECOND).await, None);
+        assert_eq!(given_up(client_timeout, 0, 29 * SECOND).await, Some(30 * SECOND));
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_this_node_takes_does_not_count() {
-        let mut left = PATIENCE.begin();
+        let mut left = TIMEOUT.begin();
         for _ in 0..10 {
             assert!(left.wait(tokio::time::sleep(SECOND), |()| 240).await.is_some());
             // The disk is slow.
-            tokio::time::sleep(10 * PATIENCE.idle).await;
+            tokio::time::sleep(10 * TIMEOUT.idle).await;
         }
     }
 
@@ -143,10 +143,10 @@ mod tests {
         /// wait.
         #[test]
         fn nobody_faster_than_the_rate_is_given_up(pieces in prop::collection::vec((1_u64..15_000, 0_usize..4000), 1..200)) {
-            let mut left = PATIENCE.begin();
+            let mut left = TIMEOUT.begin();
             for (millis, more) in pieces {
                 left.left = left.left.checked_sub(Duration::from_millis(millis)).unwrap();
-                left.gain(usize::try_from(millis * PATIENCE.rate / 1000).unwrap() + 1 + more);
+                left.gain(usize::try_from(millis * TIMEOUT.rate / 1000).unwrap() + 1 + more);
             }
         }
     }

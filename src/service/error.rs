@@ -14,7 +14,7 @@ use gossip_cdn_protocol::placement::NoPlace;
 use gossip_cdn_protocol::placement::layout::LayoutFault;
 use gossip_cdn_protocol::{ContentHash, StoreFault, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
-use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_store::ListFault;
 use rustix::io::Errno;
 
@@ -62,7 +62,7 @@ pub enum Error {
     /// The body has a content coding, which only an object in a bucket can keep.
     ContentCoding,
     /// The body arrived below the minimum rate.
-    BodyStalled(Patience),
+    BodyStalled(ClientTimeout),
     /// The body ended early, for a reason that only the log gets.
     BodyCut(String),
     /// The disk has no space left except the reserve.

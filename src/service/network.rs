@@ -5,7 +5,7 @@ use gossip_cdn_protocol::owner::OwnerId;
 use gossip_cdn_protocol::placement::layout::PlacementStatus;
 use gossip_cdn_protocol::placement::{Site, suffice};
 use gossip_cdn_protocol::{Node, NodeId, Store as _};
-use gossip_cdn_schema::placement::{PlacementShown, SiteShown, VaultShown};
+use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;
 
 use crate::{Error, Service};
@@ -47,16 +47,16 @@ impl Service {
     }
 
     /// The replication settings, the capacity of each node, and what this node keeps.
-    pub async fn placement(&self) -> Result<PlacementShown, Error> {
+    pub async fn placement(&self) -> Result<PlacementResponse, Error> {
         Ok(self.driver.look(|node, _| shown(node)).await?)
     }
 }
 
-fn shown(node: &Node<Store>) -> PlacementShown {
+fn shown(node: &Node<Store>) -> PlacementResponse {
     let (PlacementStatus { settings, sites, short, open, is_sweeping }, store) = (node.placement(), node.records().store());
     let others = || sites.iter().filter(|site| site.id != node.id() && site.offer.gives()).map(|site| site.owner);
     let usage = store.usage();
-    PlacementShown {
+    PlacementResponse {
         copies: settings.copies.to_string(),
         away: settings.away,
         space: store.space().given,
@@ -68,7 +68,7 @@ fn shown(node: &Node<Store>) -> PlacementShown {
         sweeping: is_sweeping,
         draining: sites.iter().any(|site| site.id == node.id() && !site.offer.gives()),
         copies_elsewhere: (1..=u8::MAX.into()).take_while(|copies| suffice(others(), *copies)).count(),
-        object_store: usage.vault.map(|vault| VaultShown {
+        object_store: usage.vault.map(|vault| ObjectStoreResponse {
             bytes: vault.bytes,
             cached_bytes: vault.spare_bytes,
             unsent_bytes: vault.unsent_bytes,
@@ -79,9 +79,9 @@ fn shown(node: &Node<Store>) -> PlacementShown {
     }
 }
 
-fn site_shown(node: &Node<Store>, site: &Site) -> Option<SiteShown> {
+fn site_shown(node: &Node<Store>, site: &Site) -> Option<CapacityResponse> {
     let member = node.membership().member(site.id)?;
-    Some(SiteShown {
+    Some(CapacityResponse {
         id: site.id.to_string(),
         address: member.address.clone(),
         owner: member.owner_name().map(str::to_owned),

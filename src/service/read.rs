@@ -20,7 +20,7 @@ use crate::{Error, Service};
 
 /// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch may wait behind
 /// others, or be far from the range. A guess: a round trip between continents.
-const CACHE_PATIENCE: Duration = Duration::from_millis(250);
+const CACHE_TIMEOUT: Duration = Duration::from_millis(250);
 /// A version that has a payload. Drop or open it soon, because it holds a read transaction of the store.
 pub struct Found {
     /// Its blob.
@@ -63,7 +63,7 @@ impl Service {
             && let Some(keepers) = self.driver.likely_holders(payload.hash, payload.size, version.origin).await?
         {
             if self.store.may_cache(payload.size)
-                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_PATIENCE, self.blobs.open(blob, payload, None, from)).await
+                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, self.blobs.open(blob, payload, None, from)).await
             {
                 return Ok(opened);
             }

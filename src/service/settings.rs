@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_server::admin_token::AdminToken;
-use gossip_cdn_server::timeout::Patience;
+use gossip_cdn_server::timeout::ClientTimeout;
 
 use crate::blobs::Limits;
 
@@ -44,7 +44,7 @@ pub struct Settings {
     /// Whether the node accepts tokens that come by plain HTTP from public addresses.
     pub plain_tokens: bool,
     /// How long to wait for clients.
-    pub patience: Patience,
+    pub client_timeout: ClientTimeout,
     /// The buckets that have host names of their own, by these names in lowercase.
     pub sites: BTreeMap<String, String>,
 }

@@ -12,7 +12,7 @@ use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use tokio::sync::{mpsc, oneshot};
 
 /// How long connecting, the head of an answer, and its body may each take. A guess.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest answer, in bytes. A chain of certificates has a few thousand.
 const MAX_ANSWER: usize = 1 << 20;
 
@@ -33,8 +33,8 @@ impl HttpClient for AcmeClient {
 
 /// Runs `work` with a client that trusts the authorities of this machine. `work` must drop the client when it ends.
 pub(super) async fn with_client<F: Future>(work: impl FnOnce(Box<dyn HttpClient>) -> F) -> F::Output {
-    let connector = awc::Connector::new().timeout(PATIENCE).rustls_0_23(tls::trusted_here());
-    let client = awc::Client::builder().connector(connector).timeout(PATIENCE).disable_redirects().finish();
+    let connector = awc::Connector::new().timeout(TIMEOUT).rustls_0_23(tls::trusted_here());
+    let client = awc::Client::builder().connector(connector).timeout(TIMEOUT).disable_redirects().finish();
     let (sender, mut calls) = mpsc::channel(1);
     let working = work(Box::new(AcmeClient(sender)));
     let calling = async {
@@ -54,7 +54,7 @@ async fn call(client: &awc::Client, request: AcmeRequest) -> Result<BytesRespons
     // awc does not repeat a request that meets a closing connection, so each request has its own.
     let request = client.request(method, head.uri.to_string()).force_close();
     let request = head.headers.iter().fold(request, |request, (name, value)| request.append_header((name.as_str(), value.as_bytes())));
-    let mut answer = request.send_body(body.to_bytes()).await.map_err(|why| failed(&why))?.timeout(PATIENCE);
+    let mut answer = request.send_body(body.to_bytes()).await.map_err(|why| failed(&why))?.timeout(TIMEOUT);
     let body = answer.body().limit(MAX_ANSWER).await.map_err(|why| failed(&why))?;
     let response = http1::Response::builder().status(answer.status().as_u16());
     let response = answer.headers().iter().fold(response, |response, (name, value)| response.header(name.as_str(), value.as_bytes()));

@@ -3,7 +3,7 @@
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_runtime::driver::Change;
-use gossip_cdn_schema::events::Shown;
+use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Event;
 use gossip_cdn_service::Service;
 
@@ -12,7 +12,7 @@ use crate::auth::Watched;
 use crate::errors::HttpError;
 
 /// Sends the changes from now on.
-#[utoipa::path(tag = "node", responses((status = 200, body = Shown, content_type = "text/event-stream",
+#[utoipa::path(tag = "node", responses((status = 200, body = EventData, content_type = "text/event-stream",
     description = "Events named record, holder, member and exchange, with JSON as data. A holder event may come before the record event \
         of its blob. If a reader falls 4096 events behind or reads nothing for ten seconds, it gets the event dropped, with the reason, \
         and the stream ends.")))]
@@ -24,11 +24,11 @@ pub(crate) async fn events(request: HttpRequest, service: Data<Service>, state: 
 fn event(change: &Change) -> Event {
     let (name, shown) = match change {
         Change::Record { blob, winner, deleted, versions } => {
-            ("record", Shown::Record { id: blob.to_string(), version: winner.to_string(), deleted: *deleted, versions: *versions })
+            ("record", EventData::Record { id: blob.to_string(), version: winner.to_string(), deleted: *deleted, versions: *versions })
         }
-        Change::Holder { blob, node } => ("holder", Shown::Holder { id: blob.to_string(), node: node.to_string() }),
-        Change::Member { id, state } => ("member", Shown::Member { id: id.to_string(), state: state.name() }),
-        Change::Exchange { from, to, kind } => ("exchange", Shown::Exchange { from: from.to_string(), to: to.to_string(), kind }),
+        Change::Holder { blob, node } => ("holder", EventData::Holder { id: blob.to_string(), node: node.to_string() }),
+        Change::Member { id, state } => ("member", EventData::Member { id: id.to_string(), state: state.name() }),
+        Change::Exchange { from, to, kind } => ("exchange", EventData::Exchange { from: from.to_string(), to: to.to_string(), kind }),
     };
     Event { id: None, name, data: serde_json::to_string(&shown).unwrap_or_default() }
 }

@@ -8,7 +8,7 @@ use actix_web::{HttpResponse, post};
 use gossip_cdn_protocol::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
 use gossip_cdn_protocol::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
-use gossip_cdn_schema::members::{InvitationShown, KeyBackup};
+use gossip_cdn_schema::members::{InvitationResponse, KeyBackup};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::clock;
 use gossip_cdn_service::Error;
@@ -41,7 +41,7 @@ pub(crate) struct InvitationQuery {
 
 /// Makes an invitation to this closed network.
 #[utoipa::path(tag = "node", params(InvitationQuery), responses(
-    (status = 201, description = "The invitation", body = InvitationShown),
+    (status = 201, description = "The invitation", body = InvitationResponse),
     (status = 400, description = "No node, or a time beyond ten years", content_type = "application/problem+json"),
     (status = 403, description = "The token lacks the admin right", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
@@ -68,7 +68,7 @@ pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, servic
             return Err(Error::Invalid("bad-invitation", "vote requires owner, and nodes cannot be combined with owner.".to_owned()).into());
         }
     };
-    let shown = InvitationShown { invitation: invitation.to_string(), nodes, until: rfc3339(until) };
+    let shown = InvitationResponse { invitation: invitation.to_string(), nodes, until: rfc3339(until) };
     Ok(HttpResponse::Created().insert_header(("Cache-Control", "no-store")).json(shown))
 }
 

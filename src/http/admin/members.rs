@@ -8,7 +8,7 @@ use actix_web::{HttpResponse, delete, get, post};
 use gossip_cdn_protocol::io::{CallFault, MemberView};
 use gossip_cdn_protocol::member::is_base_url;
 use gossip_cdn_protocol::{NodeId, WallTime, admission};
-use gossip_cdn_schema::members::{Introduction, MemberShown, Members};
+use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
@@ -25,13 +25,14 @@ pub(crate) async fn members(service: Data<Service>) -> Result<HttpResponse, Http
     let now = (service.wall)();
     let members = service.driver.members().await?;
     let overbooked = admission::overbooked(members.iter().map(|view| &view.member));
-    let members = members.iter().map(|view| MemberShown { overbooked: overbooked.contains(&view.member.id), ..shown(view, now) }).collect();
+    let members =
+        members.iter().map(|view| MemberResponse { overbooked: overbooked.contains(&view.member.id), ..shown(view, now) }).collect();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(Members { members }))
 }
 
 /// Introduces this node to another one.
 #[utoipa::path(tag = "node", request_body = Introduction, responses(
-    (status = 200, description = "The node answered and is a member", body = MemberShown),
+    (status = 200, description = "The node answered and is a member", body = MemberResponse),
     (status = 202, description = "The node does not answer yet; this node tries again"),
     (status = 400, description = "Not a base URL, or the server there is not a node", content_type = "application/problem+json"),
     (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json")))]
@@ -75,10 +76,10 @@ pub(crate) async fn forget(_may: MayAdmin, id: Path<String>, service: Data<Servi
     Ok(HttpResponse::NoContent().finish())
 }
 
-fn shown(view: &MemberView, now: WallTime) -> MemberShown {
+fn shown(view: &MemberView, now: WallTime) -> MemberResponse {
     let MemberView { member, is_self, last_heard } = view;
     let ago = if *is_self { Some(Duration::ZERO) } else { *last_heard };
-    MemberShown {
+    MemberResponse {
         id: member.id.to_string(),
         address: member.address.clone(),
         owner: member.owner_name().map(str::to_owned),

@@ -3,7 +3,7 @@
 use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, get, post};
 use gossip_cdn_protocol::placement::layout::LayoutChange;
-use gossip_cdn_schema::placement::PlacementShown;
+use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
 use serde::Deserialize;
@@ -24,7 +24,7 @@ pub(crate) struct PlacementQuery {
 }
 
 /// Shows the settings of the network, what its nodes give, and what this node keeps.
-#[utoipa::path(tag = "node", responses((status = 200, description = "Placement", body = PlacementShown)))]
+#[utoipa::path(tag = "node", responses((status = 200, description = "Placement", body = PlacementResponse)))]
 #[get("/-/placement")]
 pub(crate) async fn placement(service: Data<Service>) -> Result<HttpResponse, HttpError> {
     Ok(answer(&service).await?)
@@ -32,7 +32,7 @@ pub(crate) async fn placement(service: Data<Service>) -> Result<HttpResponse, Ht
 
 /// Changes the settings of the network, or drains this node.
 #[utoipa::path(tag = "node", params(PlacementQuery),
-    responses((status = 200, description = "The change is on this node's disk, and spreads", body = PlacementShown),
+    responses((status = 200, description = "The change is on this node's disk, and spreads", body = PlacementResponse),
     (status = 400, description = "The change is not possible", content_type = "application/problem+json"),
     (status = 403, description = "Only the founder's nodes change settings", content_type = "application/problem+json")))]
 #[post("/-/placement")]

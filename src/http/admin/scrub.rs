@@ -3,7 +3,7 @@
 use actix_web::web::Data;
 use actix_web::{HttpResponse, post};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_schema::status::ScrubShown;
+use gossip_cdn_schema::status::ScrubResponse;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_store::ScrubState;
 
@@ -12,14 +12,14 @@ use crate::auth::MayAdmin;
 use crate::errors::HttpError;
 
 /// The progress of a scrub, for clients.
-pub(crate) fn describe(state: ScrubState) -> ScrubShown {
+pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
     let ScrubState { running, behind: _, begun, finished, payloads, bytes, bad, records_bad } = state;
     let time = |millis| rfc3339(WallTime(millis));
-    ScrubShown { running, payloads, bytes, bad, records_bad, begun: time(begun), finished: finished.map(time) }
+    ScrubResponse { running, payloads, bytes, bad, records_bad, begun: time(begun), finished: finished.map(time) }
 }
 
 /// Starts a scrub, unless one is running.
-#[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /status shows its progress", body = ScrubShown),
+#[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /status shows its progress", body = ScrubResponse),
     (status = 401, description = "The write token is missing or wrong", content_type = "application/problem+json")))]
 #[post("/scrub")]
 pub(crate) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {

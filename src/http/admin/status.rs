@@ -8,7 +8,9 @@ use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
 use gossip_cdn_protocol::{NodeId, StoreFault};
-use gossip_cdn_schema::status::{Damage, Disk, EpochShown, ForkShown, HistoryShown, Misbehaved, StatusShown, TransactionShown};
+use gossip_cdn_schema::status::{
+    Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, Misbehaved, StatusResponse, TransactionResponse,
+};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
 use gossip_cdn_store::{Store, TrafficCounts};
@@ -17,14 +19,14 @@ use crate::State;
 use crate::auth::MayWrite;
 use crate::errors::HttpError;
 
-fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkShown {
+fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
     let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();
-    ForkShown { node: node.to_string(), slot, ballot, coordinator }
+    ForkResponse { node: node.to_string(), slot, ballot, coordinator }
 }
 
-fn transaction(told: &HistoryStatus) -> TransactionShown {
+fn transaction(told: &HistoryStatus) -> TransactionResponse {
     let Transaction { coordinator, participant, asker, sender, since: _, signals } = &told.transaction;
-    TransactionShown {
+    TransactionResponse {
         state: format!("{:?}", told.transaction.state()),
         since: rfc3339(told.since),
         coordinator: format!("{coordinator:?}"),
@@ -35,8 +37,8 @@ fn transaction(told: &HistoryStatus) -> TransactionShown {
     }
 }
 
-fn epoch(told: &HistoryStatus, me: NodeId) -> EpochShown {
-    EpochShown {
+fn epoch(told: &HistoryStatus, me: NodeId) -> EpochResponse {
+    EpochResponse {
         number: told.epoch.number,
         history: told.founding.map(|founding| founding.id.to_string()),
         voters: told.epoch.voters.iter().map(ToString::to_string).collect(),
@@ -49,9 +51,9 @@ fn epoch(told: &HistoryStatus, me: NodeId) -> EpochShown {
     }
 }
 
-fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryShown, StoreFault> {
+fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryResponse, StoreFault> {
     let size = store.history()?.map(|history| history.size()).unwrap_or_default();
-    Ok(HistoryShown {
+    Ok(HistoryResponse {
         messages: size.messages,
         bytes: size.bytes,
         ordered: told.number,
@@ -91,13 +93,13 @@ pub(crate) fn misbehaviour_by_kind(state: &State, told: &Status) -> BTreeMap<&'s
 }
 
 /// Shows the status of this node.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The status of this node", body = StatusShown)))]
+#[utoipa::path(tag = "node", responses((status = 200, description = "The status of this node", body = StatusResponse)))]
 #[get("/status")]
 pub(crate) async fn status(may_write: Option<MayWrite>, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
     let told = service.driver.status().await?;
     let usage = service.store.usage();
     let misbehaviour = misbehaviour(&state, &told);
-    let answer = StatusShown {
+    let answer = StatusResponse {
         id: told.id.to_string(),
         address: service.settings.address.clone(),
         cluster: told.cluster,

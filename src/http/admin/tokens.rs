@@ -10,7 +10,7 @@ use gossip_cdn_protocol::signing::SecretKey;
 use gossip_cdn_protocol::{BlobId, NodeId, WallTime};
 use gossip_cdn_schema::links::link;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_schema::tokens::{ShareShown, TokenShown, TokensShown};
+use gossip_cdn_schema::tokens::{ShareResponse, TokenResponse, TokensResponse};
 use gossip_cdn_server::clock;
 use gossip_cdn_service::Audience;
 use gossip_cdn_service::Error;
@@ -57,7 +57,7 @@ pub(crate) struct ShareQuery {
 
 /// Issues a token or a key pair, which holds at every node of this node's owner.
 #[utoipa::path(tag = "tokens", params(TokenQuery), responses(
-    (status = 201, description = "The token", body = TokenShown),
+    (status = 201, description = "The token", body = TokenResponse),
     (status = 400, description = "An unknown right, a time beyond ten years, or too long a name", content_type = "application/problem+json"),
     (status = 409, description = "The network is open, or there are too many tokens", content_type = "application/problem+json")))]
 #[post("/tokens")]
@@ -79,13 +79,13 @@ pub(crate) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, service: Dat
     let pair = if s3 == Some(true) { Some(pair_secret(&service).await?) } else { None };
     let secret = pair.as_ref().map_or_else(|| grant.sign(&key).to_string(), |pair| pair.secret.clone());
     let entry = LedgerEntry { name, pair, ..LedgerEntry::new(grant) };
-    let shown = TokenShown { secret: Some(secret), ..shown(&entry, Ok(())) };
+    let shown = TokenResponse { secret: Some(secret), ..shown(&entry, Ok(())) };
     change(&service, LedgerChange::Issue(Box::new(entry))).await?;
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
 }
 
 /// Lists the tokens and key pairs of this node's owner, without their secrets.
-#[utoipa::path(tag = "tokens", responses((status = 200, description = "The tokens", body = TokensShown),
+#[utoipa::path(tag = "tokens", responses((status = 200, description = "The tokens", body = TokensResponse),
     (status = 409, description = "The network is open", content_type = "application/problem+json")))]
 #[get("/tokens")]
 pub(crate) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -93,7 +93,7 @@ pub(crate) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Resul
     let mut grants = service.driver.grants().await?;
     grants.sort_by_key(|(entry, _)| entry.grant.until);
     let tokens = grants.iter().map(|(entry, validity)| shown(entry, *validity)).collect();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(TokensShown { tokens }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(TokensResponse { tokens }))
 }
 
 /// Revokes a token or a key pair, for good.
@@ -109,7 +109,7 @@ pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Servi
 }
 
 /// Makes a link that opens a blob without a token, until it ends.
-#[utoipa::path(tag = "tokens", params(ShareQuery), responses((status = 201, description = "The link", body = ShareShown),
+#[utoipa::path(tag = "tokens", params(ShareQuery), responses((status = 201, description = "The link", body = ShareResponse),
     (status = 404, description = "Unknown", content_type = "application/problem+json"),
     (status = 409, description = "The network is open", content_type = "application/problem+json"),
     (status = 410, description = "Deleted", content_type = "application/problem+json")))]
@@ -137,7 +137,7 @@ pub(crate) async fn share(
         Audience::Private | Audience::Links if blob.is_of_key() => !service.is_public_object(blob)?,
         audience @ (Audience::Private | Audience::Links | Audience::Everybody) => audience == Audience::Private,
     };
-    let shown = ShareShown { url, until: rfc3339(signed.end()), private };
+    let shown = ShareResponse { url, until: rfc3339(signed.end()), private };
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
 }
 
@@ -171,9 +171,9 @@ async fn change(service: &Service, change: LedgerChange) -> Result<(), Error> {
     Ok(service.driver.change_ledger(change).await??)
 }
 
-fn shown(entry: &LedgerEntry, holds: Result<(), Invalid>) -> TokenShown {
+fn shown(entry: &LedgerEntry, holds: Result<(), Invalid>) -> TokenResponse {
     let Grant { id, issuer, rights, until, bytes } = entry.grant;
-    TokenShown {
+    TokenResponse {
         id: id.to_string(),
         name: entry.name.clone(),
         kind: if entry.pair.is_some() { "s3" } else { "token" },

@@ -3,7 +3,7 @@
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_schema::blobs::{Holder, HoldersShown};
+use gossip_cdn_schema::blobs::{Holder, HoldersResponse};
 use gossip_cdn_schema::links::link;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
@@ -17,7 +17,7 @@ use crate::links::origin_of;
 
 /// Lists the nodes that hold the winner's payload.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
-    responses((status = 200, description = "The holders", body = HoldersShown),
+    responses((status = 200, description = "The holders", body = HoldersResponse),
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/holders")]
@@ -25,7 +25,7 @@ pub(crate) async fn holders(_may: MayRead, blob: ReqData<BlobId>, service: Data<
     let blob = live(&service, *blob).await?;
     let found = service.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
     let copies = service.replication_factor().await?;
-    let answer = HoldersShown {
+    let answer = HoldersResponse {
         id: blob.to_string(),
         version: found.version.to_string(),
         holders: found.holders.into_iter().map(|holder| Holder { id: holder.id.to_string(), address: holder.address }).collect(),

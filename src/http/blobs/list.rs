@@ -4,7 +4,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Record, WallTime};
-use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::blobs::Page;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
@@ -67,9 +67,9 @@ pub(crate) async fn list(request: HttpRequest, wish: Query<ListParams>, service:
 }
 
 /// Describes the winner of a blob. Every stored record has one.
-pub(crate) fn describe(origin: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<Described> {
+pub(crate) fn describe(origin: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<BlobResponse> {
     let winner = record.winner()?;
-    Some(Described::new(origin, blob, winner.id(), winner.content.payload(), now).conflict(record.versions().len() > 1))
+    Some(BlobResponse::new(origin, blob, winner.id(), winner.content.payload(), now).conflict(record.versions().len() > 1))
 }
 
 fn query(wish: ListParams) -> Result<ListQuery, Error> {

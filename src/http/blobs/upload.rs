@@ -16,7 +16,7 @@ use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::object::Object;
 use gossip_cdn_protocol::version::MAX_TEXT;
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, VersionId, wire};
-use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
@@ -91,7 +91,7 @@ pub(crate) async fn put_named(
     payload: Payload,
     service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, service.settings.patience);
+    let body = Body::new(payload, service.settings.client_timeout);
     let target = Target { blob: None, name: Some(name.into_inner()), object: None };
     let answer = if request.path() == "/blobs" {
         let detail = "/blobs is a route of the node: use PUT / for a new blob, and PUT /?name=blobs to name it blobs.";
@@ -113,7 +113,7 @@ pub(crate) async fn put_unnamed(
     payload: Payload,
     service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, service.settings.patience);
+    let body = Body::new(payload, service.settings.client_timeout);
     let target = Target { blob: None, name: None, object: None };
     raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
@@ -132,7 +132,7 @@ pub(crate) async fn post(
 ) -> HttpResponse {
     let is_form =
         content_type(request.headers()).is_ok_and(|media_type| media_type.is_some_and(|text| essence(text) == "multipart/form-data"));
-    let body = Body::new(payload, service.settings.patience);
+    let body = Body::new(payload, service.settings.client_timeout);
     let answer = if is_form {
         form(&request, &service, &query, body.clone()).await
     } else {
@@ -144,9 +144,9 @@ pub(crate) async fn post(
 /// Creates or replaces a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "Created, or written over a deleted blob", body = Described),
-        (status = 200, description = "A live version was replaced", body = Described),
-        (status = 202, description = "Stored here, on fewer nodes than asked for", body = Described),
+    responses((status = 201, description = "Created, or written over a deleted blob", body = BlobResponse),
+        (status = 200, description = "A live version was replaced", body = BlobResponse),
+        (status = 202, description = "Stored here, on fewer nodes than asked for", body = BlobResponse),
         (status = 503, description = "No majority can decide the precondition; nothing was written", content_type = "application/problem+json"),
         (status = 504, description = "The precondition is not decided yet; the write may still succeed", content_type = "application/problem+json"),
         (status = 412, description = "A precondition does not hold", content_type = "application/problem+json"),
@@ -160,7 +160,7 @@ pub(crate) async fn put(
     payload: Payload,
     service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, service.settings.patience);
+    let body = Body::new(payload, service.settings.client_timeout);
     let answer = match &query.from_version {
         Some(version) => restore(&request, &service, &query, body.clone(), *blob, version).await,
         None => raw(&request, &service, &query, body.clone(), Target { blob: Some(*blob), name: None, object: None }).await,
@@ -171,8 +171,8 @@ pub(crate) async fn put(
 /// Creates or replaces a blob by a link that ends in a name, which becomes the blob's name.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "Created, or written over a deleted blob", body = Described),
-        (status = 200, description = "A live version was replaced", body = Described),
+    responses((status = 201, description = "Created, or written over a deleted blob", body = BlobResponse),
+        (status = 200, description = "A live version was replaced", body = BlobResponse),
         (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
 #[put("/blobs/{id}/{name}")]
 pub(crate) async fn replace_named(
@@ -185,7 +185,7 @@ pub(crate) async fn replace_named(
     service: Data<Service>,
 ) -> HttpResponse {
     let target = Target { blob: Some(*blob), name: Some(path.into_inner().1), object: None };
-    let body = Body::new(payload, service.settings.patience);
+    let body = Body::new(payload, service.settings.client_timeout);
     raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
@@ -195,10 +195,10 @@ pub(crate) async fn replace_named(
 enum Uploaded {
     /// Stored; the answer has a link for each blob, or the descriptions or a page if Accept asks for them
     #[response(status = 201)]
-    New(Described),
+    New(BlobResponse),
     /// Stored here, but on fewer nodes than asked for
     #[response(status = 202)]
-    Fewer(Described),
+    Fewer(BlobResponse),
     /// A problem
     #[response(status = "4XX", content_type = "application/problem+json")]
     Problem,
@@ -252,8 +252,8 @@ async fn raw(request: &HttpRequest, service: &Service, query: &UploadQuery, mut 
     service.blobs.check_size(length)?;
     let mut quota = UploadQuota::of(&auth::principal(request), service, length).await?;
     let permit = service.blobs.admit(length).await?;
-    let patience = service.settings.patience;
-    let bytes = (&mut body).map_err(|error| body::cut(error, patience)).inspect_ok(|bytes| detector.read(bytes));
+    let client_timeout = service.settings.client_timeout;
+    let bytes = (&mut body).map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
     let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
     drop(permit);
     if !expected.is_met_by(stored.sha256) {
@@ -283,14 +283,14 @@ async fn form(request: &HttpRequest, service: &Service, query: &UploadQuery, bod
     refuse_coding(headers)?;
     let condition = condition(headers, service, None)?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
-    let patience = service.settings.patience;
+    let client_timeout = service.settings.client_timeout;
     // The length of a form is more than that of its files.
     let mut quota = UploadQuota::of(&auth::principal(request), service, 0).await?;
     let permit = service.blobs.admit(content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body } else { body.digested() };
     let arrived = files(service, Multipart::new(headers, body.clone()), &mut quota).await?;
-    body::finish(&mut body, patience).await?;
+    body::finish(&mut body, client_timeout).await?;
     if body.digest().is_some_and(|found| !expected.is_met_by(found)) {
         return Err(Error::Digest("SHA-256 digest".to_owned()));
     }
@@ -305,11 +305,11 @@ async fn form(request: &HttpRequest, service: &Service, query: &UploadQuery, bod
 
 /// Receives every file of a form; other fields are read and dropped.
 async fn files(service: &Service, mut form: Multipart, quota: &mut UploadQuota) -> Result<Vec<Arrived>, Error> {
-    let patience = service.settings.patience;
+    let client_timeout = service.settings.client_timeout;
     let mut arrived = Vec::new();
-    while let Some(mut field) = form.try_next().await.map_err(|error| body::bad_form(error, patience))? {
+    while let Some(mut field) = form.try_next().await.map_err(|error| body::bad_form(error, client_timeout))? {
         let Some(given) = part_name(&field) else {
-            while field.try_next().await.map_err(|error| body::bad_form(error, patience))?.is_some() {}
+            while field.try_next().await.map_err(|error| body::bad_form(error, client_timeout))?.is_some() {}
             continue;
         };
         if arrived.len() == MAX_FILES {
@@ -320,7 +320,7 @@ async fn files(service: &Service, mut form: Multipart, quota: &mut UploadQuota) 
         // Browsers send this type for a file whose type they do not know.
         let declared = content_type(field.headers())?.filter(|text| essence(text) != BYTES);
         let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
-        let bytes = (&mut field).map_err(|error| body::bad_form(error, patience)).inspect_ok(|bytes| detector.read(bytes));
+        let bytes = (&mut field).map_err(|error| body::bad_form(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
         let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
         if !expected.is_met_by(stored.sha256) {
             return Err(Error::Digest("SHA-256 digest".to_owned()));
@@ -348,9 +348,9 @@ async fn restore(
     service.check_copies(copies.wanted).await?;
     let version = version.parse::<VersionId>()?;
     let condition = condition(request.headers(), service, Some(blob))?;
-    let patience = service.settings.patience;
+    let client_timeout = service.settings.client_timeout;
     while let Some(chunk) = body.next().await {
-        if !chunk.map_err(|error| body::cut(error, patience))?.is_empty() {
+        if !chunk.map_err(|error| body::cut(error, client_timeout))?.is_empty() {
             return Err(Error::Invalid("unexpected-body", "from_version copies the bytes of that version; send no body.".to_owned()));
         }
     }
@@ -380,7 +380,7 @@ async fn answer(request: &HttpRequest, service: &Service, written: &[Written], q
         }
     }
     let describe = |written: &Written| {
-        let mut described = Described::new(&origin, written.blob, written.version, written.payload.as_ref(), now);
+        let mut described = BlobResponse::new(&origin, written.blob, written.version, written.payload.as_ref(), now);
         described.copies = query.copies.map(|_| written.copies);
         described
     };

@@ -5,7 +5,7 @@ use actix_web::http::header::HeaderMap;
 use actix_web::web::{self, Data, Payload, Query, ReqData};
 use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
 use gossip_cdn_protocol::object::Object;
-use gossip_cdn_schema::blobs::Described;
+use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::content_policy::Stage;
@@ -73,9 +73,9 @@ pub(crate) async fn preflight_object() -> HttpResponse {
 /// The object keeps Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires for its readers.
 #[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "Created", body = Described),
-        (status = 200, description = "Replaced", body = Described),
-        (status = 202, description = "Stored here, on fewer nodes than asked for", body = Described),
+    responses((status = 201, description = "Created", body = BlobResponse),
+        (status = 200, description = "Replaced", body = BlobResponse),
+        (status = 202, description = "Stored here, on fewer nodes than asked for", body = BlobResponse),
         (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(
@@ -86,7 +86,7 @@ pub(crate) async fn put_object(
     payload: Payload,
     service: Data<Service>,
 ) -> HttpResponse {
-    let body = Body::new(payload, service.settings.patience);
+    let body = Body::new(payload, service.settings.client_timeout);
     let answer = async {
         let (object, blob) = (object(&path, request.headers())?, path.id());
         upload::keyed(&request, &service, &query, body.clone(), blob, object).await

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// Most exchanges remembered: enough for two minutes, if each second this node starts one and answers one.
 const MOST: usize = 256;
 /// How long an exchange is shown; the same as on a bootstrap node's map.
-const SHOWN: Duration = Duration::from_secs(60);
+const RETENTION: Duration = Duration::from_secs(60);
 
 /// The time of the last exchange for each pair of calling and called node.
 #[derive(Debug, Clone, Default)]
@@ -35,7 +35,7 @@ impl Exchanged {
     /// The exchanges of the last minute.
     pub(super) fn shown(&self) -> Vec<(NodeId, NodeId, Instant)> {
         let known = self.0.lock();
-        known.iter().filter(|(_, at)| at.elapsed() < SHOWN).map(|((from, to), at)| (*from, *to, *at)).collect()
+        known.iter().filter(|(_, at)| at.elapsed() < RETENTION).map(|((from, to), at)| (*from, *to, *at)).collect()
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
         let shown = exchanged.shown();
         assert_eq!(shown.len(), MOST);
         assert!((10..MOST + 10).all(|number| shown.iter().any(|(from, to, _)| (*from, *to) == (caller(number), me))));
-        tokio::time::advance(SHOWN).await;
+        tokio::time::advance(RETENTION).await;
         exchanged.note(me, caller(3));
         assert_eq!(exchanged.shown().iter().map(|(from, to, _)| (*from, *to)).collect::<Vec<_>>(), [(me, caller(3))]);
     }

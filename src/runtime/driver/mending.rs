@@ -36,14 +36,14 @@ impl Backoff {
 }
 
 /// Reopens the store, and retries until that succeeds. Nothing that was queued before is written.
-pub(super) async fn mend(store: Store, mut patience: Backoff) -> Backoff {
+pub(super) async fn mend(store: Store, mut time_limit: Backoff) -> Backoff {
     loop {
-        tokio::time::sleep(patience.next()).await;
+        tokio::time::sleep(time_limit.next()).await;
         while store.is_too_full() {
             tokio::time::sleep(LOOK).await;
         }
         match store.reopen().await {
-            Ok(()) => return patience,
+            Ok(()) => return time_limit,
             Err(fault) => tracing::debug!(%fault, "the store does not open yet"),
         }
     }
@@ -55,15 +55,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pauses_grow_to_a_bound_and_begin_anew_after_a_while() {
-        let mut patience = Backoff::default();
+        let mut time_limit = Backoff::default();
         let mut pauses = Vec::new();
         for _ in 0..8 {
-            let pause = patience.next();
+            let pause = time_limit.next();
             pauses.push(pause.as_secs());
             tokio::time::advance(pause).await;
         }
         assert_eq!(pauses, [0, 1, 2, 4, 8, 16, 30, 30]);
         tokio::time::advance(WELL * 2).await;
-        assert_eq!(patience.next(), Duration::ZERO);
+        assert_eq!(time_limit.next(), Duration::ZERO);
     }
 }

@@ -17,7 +17,7 @@ use gossip_cdn_store::{decode, groups};
 use super::{Peers, json, post, url};
 
 /// How long a holder may take for one range.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to ask the last holder while it is busy. A reader's body breaks off if that one fails too.
 const BUSY_TRIES: usize = 20;
 /// The pause between these tries.
@@ -71,7 +71,7 @@ impl Relay {
         let url = url(self.head.sender, Some(holder.key_id()), &holder.address, "/gossip/payload");
         let body = json(&request.unnamed())?;
         for _ in 0..BUSY_TRIES {
-            match post(&self.peers.nodes, &url, body.clone(), PATIENCE).await {
+            match post(&self.peers.nodes, &url, body.clone(), TIMEOUT).await {
                 Err(CallFault::Busy) if is_patient => tokio::time::sleep(BUSY_PAUSE).await,
                 answer => return answer,
             }

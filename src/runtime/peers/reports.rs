@@ -3,7 +3,7 @@
 //! Reports do not travel with gossip. So an idle exchange stays small, and nodes are asked only if somebody looks.
 //!
 //! 1. However many people look, a round of requests begins at most once in [`PAUSE`]. It asks at most [`AT_ONCE`]
-//!    members, those asked longest ago first, and ends after [`PATIENCE`].
+//!    members, those asked longest ago first, and ends after [`TIMEOUT`].
 //! 2. A report has only numbers and short words, and comes from the member itself.
 //! 3. Reports of nodes that are no longer members are dropped.
 
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Most members asked in a round: in a network of 200, a page gets each report anew every half a minute.
 const AT_ONCE: usize = 32;
 /// How long a round may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member's report, and when it came.
 pub type Said = (Report, Instant);
@@ -54,7 +54,7 @@ impl Reports {
     /// `peers` belongs to the calling thread.
     pub async fn survey(&self, own: NodeId, peers: &Peers, members: &[MemberView]) -> BTreeMap<NodeId, Said> {
         let due = self.due(members);
-        let asked = due.into_iter().map(async |(id, target)| (id, peers.status(own, &target, PATIENCE).await));
+        let asked = due.into_iter().map(async |(id, target)| (id, peers.status(own, &target, TIMEOUT).await));
         for (id, answer) in join_all(asked).await {
             if let Some(report) = answer.as_deref().and_then(|body| report_of(id, body)) {
                 self.heard().members.entry(id).or_default().said = Some((report, Instant::now()));

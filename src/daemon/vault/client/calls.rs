@@ -13,7 +13,7 @@ use object_store::{ClientConfigKey, ClientOptions};
 use tokio::sync::{mpsc, oneshot};
 
 /// How long connecting, and the head of the answer to a read, may each take. A guess.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a write, or the body of an answer, may take: a part at 70 kB a second.
 const TRANSFER: Duration = Duration::from_secs(120);
 /// Longest answer, in bytes: twice what a reader asks for.
@@ -60,7 +60,7 @@ impl HttpService for VaultClient {
 impl VaultCalls {
     /// Makes calls until the vault is dropped. Trusts the authorities of this machine.
     pub(crate) async fn run(mut self) {
-        let connector = awc::Connector::new().timeout(PATIENCE).rustls_0_23(tls::trusted_here());
+        let connector = awc::Connector::new().timeout(TIMEOUT).rustls_0_23(tls::trusted_here());
         let client = &awc::Client::builder().connector(connector).disable_redirects().finish();
         // The caller may have given up.
         let answer = |(request, answer): VaultCall| async move { drop(answer.send(call(client, request).await)) };
@@ -73,7 +73,7 @@ async fn call(client: &awc::Client, request: HttpRequest) -> Result<HttpResponse
     let request = client.request(head.method.as_str().parse().map_err(failed)?, head.uri.to_string());
     let request = head.headers.iter().fold(request, |request, (name, value)| request.append_header((name.as_str(), value.as_bytes())));
     let body = body.collect().await?.to_bytes();
-    let sending = request.timeout(if body.is_empty() { PATIENCE } else { TRANSFER }).send_body(body);
+    let sending = request.timeout(if body.is_empty() { TIMEOUT } else { TRANSFER }).send_body(body);
     let mut answer = sending.await.map_err(failed)?.timeout(TRANSFER);
     // The length in the answer to HEAD is that of the object.
     let body =
