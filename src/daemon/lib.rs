@@ -265,10 +265,10 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let writer = spawn_writer(move || writer.run(), health.vital())?;
     let id = store.identity().id;
     let (handle, inbox) = driver::channel(store.clone());
-    let (transfers, courier) = Transfers::new(store.clone(), config.cluster.clone());
+    let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone());
     let arbiters = [Arbiter::new(), Arbiter::new()];
     vault::attach(config.vault.as_ref(), &store, &arbiters[0].handle()).await?;
-    spawn_on(&arbiters[0].handle(), move || courier.run());
+    spawn_on(&arbiters[0].handle(), move || transfer_worker.run());
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
     let swept = store.clone();

@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep_until};
 
 pub use self::changes::Change;
 use self::changes::Changes;
-use self::core::{Core, Errand, Message};
+use self::core::{Core, Message, Task};
 pub use self::handle::{Handle, Inbox, Stopped, channel};
 use self::mending::{Backoff, mend};
 use self::registrations::Registrations;
@@ -114,7 +114,7 @@ impl Driver {
                 mending = Some(self.begin_mending());
             }
             self.core.take_written();
-            std::mem::take(&mut self.core.errands).into_iter().for_each(|errand| self.run_errand(errand));
+            std::mem::take(&mut self.core.tasks).into_iter().for_each(|task| self.run_errand(task));
             let leaving = self.core.leaving;
             if leaving {
                 self.core.persists.hurry();
@@ -222,10 +222,10 @@ impl Driver {
         }
     }
 
-    fn run_errand(&mut self, errand: Errand) {
+    fn run_errand(&mut self, task: Task) {
         let changes = &self.core.changes;
-        match errand {
-            Errand::Call(call, target, request) => {
+        match task {
+            Task::Call(call, target, request) => {
                 let calling = changes.on_call(target.id, &request.body);
                 let answer = self.peers.call(target, request);
                 self.act(async move {
@@ -234,7 +234,7 @@ impl Driver {
                     Input::Answered(call, answer)
                 });
             }
-            Errand::Join(call, address, mut join) => {
+            Task::Join(call, address, mut join) => {
                 let blobs = self.store.usage().live_blobs;
                 join.body.program = Some(Program { version: env!("CARGO_PKG_VERSION").to_owned(), blobs });
                 let (answer, registrations) = (self.peers.join(address.clone(), *join), self.registrations.clone());
@@ -244,8 +244,8 @@ impl Driver {
                     Input::Joined(call, answer)
                 });
             }
-            Errand::Hurry(transfer) => self.transfers.hurry(transfer),
-            Errand::Fetch(fetch) => {
+            Task::Hurry(transfer) => self.transfers.hurry(transfer),
+            Task::Fetch(fetch) => {
                 let transfer = fetch.transfer;
                 let (changes, wanted) = (changes.clone(), changes.of_fetch(&fetch));
                 let results = self.transfers.fetch(fetch);
@@ -255,12 +255,12 @@ impl Driver {
                     Input::Fetched(transfer, results)
                 });
             }
-            Errand::Inspect(call, hashes) => {
+            Task::Inspect(call, hashes) => {
                 let store = self.store.clone();
                 let whole = tokio::task::spawn_blocking(move || hashes.into_iter().filter(|hash| store.is_whole(*hash)).collect());
                 self.act(async move { Input::Inspected(call, whole.await.unwrap_or_default()) });
             }
-            Errand::Heartbeat(heartbeat) => {
+            Task::Heartbeat(heartbeat) => {
                 if let Some(lan) = &mut self.lan {
                     lan.send(&heartbeat);
                 }

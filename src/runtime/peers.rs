@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use self::connector::{AnotherNode, connector, url};
 pub use self::relay::Relay;
-pub use self::transfers::{Courier, Pace, Transfers, frame_head};
+pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
 
 /// Largest status that a node may send, in bytes. A guess: it has some 5 KB, and more with every peer that misbehaved.
 const MAX_STATUS: usize = 1 << 20;

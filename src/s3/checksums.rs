@@ -25,7 +25,7 @@ pub(super) const FULL: &str = "FULL_OBJECT";
 pub(super) const COMPOSITE: &str = "COMPOSITE";
 
 /// See [`gossip_cdn_protocol::object::Object::facts`].
-pub(super) type Facts = BTreeMap<String, String>;
+pub(super) type Metadata = BTreeMap<String, String>;
 
 /// Makes a value of `s3s` with the checksum among those facts. Its types have a field for each algorithm.
 macro_rules! with_checksum {
@@ -60,7 +60,7 @@ impl Algorithm {
     }
 
     /// The algorithm of the checksum among those facts.
-    pub(super) fn among(facts: &Facts) -> Option<Self> {
+    pub(super) fn among(facts: &Metadata) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| facts.contains_key(algorithm.header()))
     }
 
@@ -77,9 +77,9 @@ impl Algorithm {
 }
 
 /// Computes one checksum, or none.
-pub(super) struct Summer(Option<(Algorithm, Box<ChecksumHasher>)>);
+pub(super) struct Checksummer(Option<(Algorithm, Box<ChecksumHasher>)>);
 
-impl Summer {
+impl Checksummer {
     pub(super) fn new(algorithm: Option<Algorithm>) -> Self {
         let hasher = |algorithm| ChecksumHasher {
             crc32: (algorithm == Algorithm::Crc32).then(Default::default),
@@ -120,7 +120,7 @@ pub(super) struct Intake<'a> {
     announced: Option<u64>,
     size: u64,
     md5: Md5,
-    summer: Summer,
+    checksummer: Checksummer,
     _permit: tokio::sync::OwnedSemaphorePermit,
 }
 
@@ -136,8 +136,8 @@ impl<'a> Intake<'a> {
         let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
         blobs.check_size(least)?;
         let quota = UploadQuota::of(&call.principal.get(), &call.service, least).await?;
-        let summer = Summer::new(Algorithm::of(call)?.or(algorithm));
-        Ok(Self { call, quota, announced, size: 0, md5: Md5::new(), summer, _permit: blobs.admit(least).await? })
+        let checksummer = Checksummer::new(Algorithm::of(call)?.or(algorithm));
+        Ok(Self { call, quota, announced, size: 0, md5: Md5::new(), checksummer, _permit: blobs.admit(least).await? })
     }
 
     /// Counts a chunk and passes it on.
@@ -147,17 +147,17 @@ impl<'a> Intake<'a> {
         self.size += chunk.len() as u64;
         self.call.service.blobs.check_size(self.size)?;
         self.md5.update(&chunk);
-        self.summer.update(&chunk);
+        self.checksummer.update(&chunk);
         Ok(chunk)
     }
 
     /// Checks length and checksums, and charges the client's grant. Returns the entity tag and the checksum.
-    pub(super) async fn finish(self, trailers: Option<TrailingHeaders>) -> Result<Facts, ApiError> {
+    pub(super) async fn finish(self, trailers: Option<TrailingHeaders>) -> Result<Metadata, ApiError> {
         let Self { call, size, .. } = self;
         if let Some(announced) = self.announced.filter(|announced| *announced != size) {
             return Err(api_error!(IncompleteBody, "The body has {size} bytes instead of {announced}; nothing was written."));
         }
-        let (tag, checksum) = (hex(self.md5), self.summer.finish());
+        let (tag, checksum) = (hex(self.md5), self.checksummer.finish());
         // The digests of a copy's request are those of its empty body.
         if let Some(sent) = call.header("content-md5").filter(|_| call.header("x-amz-copy-source").is_none()) {
             let sent = STANDARD.decode(sent).ok().and_then(|sent| sent.try_into().ok()).map(u128::from_be_bytes);

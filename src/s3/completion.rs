@@ -12,7 +12,7 @@ use s3s::crypto::{Checksum as _, Md5};
 use s3s::{S3Request, S3Response, dto};
 use tokio::sync::OwnedMutexGuard;
 
-use super::checksums::{Algorithm, COMPOSITE, FULL, Facts, KIND, Summer, hex, with_checksum};
+use super::checksums::{Algorithm, COMPOSITE, Checksummer, FULL, KIND, Metadata, hex, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
 use super::write::noted_tag;
@@ -43,7 +43,7 @@ pub(super) async fn complete_multipart_upload(
 }
 
 /// Publishes the object, and returns its facts.
-async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: OwnedMutexGuard<()>) -> Result<Facts, ApiError> {
+async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: OwnedMutexGuard<()>) -> Result<Metadata, ApiError> {
     let (bucket, key) = (&input.bucket, &input.key);
     let (upload, mut plan) = call.service.multipart.find(&input.upload_id, bucket, key).await?;
     call.bucket(bucket)?;
@@ -92,10 +92,10 @@ async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart
     let Plan { mut object, media_type, .. } = plan;
     let algorithm = Algorithm::among(&object.facts);
     let composite = algorithm.filter(|_| object.facts.get(KIND).is_some_and(|kind| kind == COMPOSITE));
-    let mut summer = Summer::new(algorithm.filter(|_| composite.is_none()));
+    let mut checksummer = Checksummer::new(algorithm.filter(|_| composite.is_none()));
     let bytes = stream::iter(0..parts.len()).flat_map(|at| upload.read_part(&parts[at])).map_err(upload_error);
-    let stored = blobs.receive(bytes.inspect_ok(|chunk| summer.update(chunk)).boxed()).await?;
-    if let Some((name, sum)) = composite.map_or_else(|| Ok(summer.finish()), |algorithm| sum_of_sums(algorithm, &parts))? {
+    let stored = blobs.receive(bytes.inspect_ok(|chunk| checksummer.update(chunk)).boxed()).await?;
+    if let Some((name, sum)) = composite.map_or_else(|| Ok(checksummer.finish()), |algorithm| sum_of_sums(algorithm, &parts))? {
         let expected = object.facts.insert(name.clone(), sum.clone()).unwrap_or_default();
         // Some clients leave out the number of parts.
         if !expected.is_empty() && expected.split('-').next() != sum.split('-').next() {
@@ -111,10 +111,11 @@ async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart
 
 /// The composite checksum, with the name of its header.
 fn sum_of_sums(algorithm: Algorithm, parts: &[StoredPart]) -> Result<Option<(String, String)>, Error> {
-    let mut summer = Summer::new(Some(algorithm));
+    let mut checksummer = Checksummer::new(Some(algorithm));
     for part in parts {
         let sum = part.facts.get(algorithm.header()).and_then(|sum| STANDARD.decode(sum).ok());
-        summer.update(&sum.ok_or_else(|| Error::Part(format!("Part {} has a different kind of checksum than its upload.", part.number)))?);
+        checksummer
+            .update(&sum.ok_or_else(|| Error::Part(format!("Part {} has a different kind of checksum than its upload.", part.number)))?);
     }
-    Ok(summer.finish().map(|(name, sum)| (name, format!("{sum}-{}", parts.len()))))
+    Ok(checksummer.finish().map(|(name, sum)| (name, format!("{sum}-{}", parts.len()))))
 }

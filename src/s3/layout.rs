@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::checksums::{Algorithm, Facts};
+use super::checksums::{Algorithm, Metadata};
 use gossip_cdn_service::multipart::MAX_PARTS;
 use gossip_cdn_store::StoredPart;
 
@@ -14,7 +14,7 @@ const PARTS: &str = "parts";
 const MAX_TEXT: usize = 1024;
 
 /// Notes the layout among the facts of an object, which have its checksum already.
-pub(super) fn note(facts: &mut Facts, parts: &[StoredPart]) {
+pub(super) fn note(facts: &mut Metadata, parts: &[StoredPart]) {
     let text = |algorithm: Option<Algorithm>| {
         let sum = |part: &StoredPart| algorithm.and_then(|algorithm| part.facts.get(algorithm.header()).cloned()).unwrap_or_default();
         let each: Vec<_> = parts.iter().map(|part| format!("{}:{}", part.size, sum(part))).collect();
@@ -25,7 +25,7 @@ pub(super) fn note(facts: &mut Facts, parts: &[StoredPart]) {
 }
 
 /// The bytes and the checksum of each part of an object of that size; `None` if it did not come in parts.
-pub(super) fn parts(facts: &Facts, size: u64) -> Option<Vec<(Range<u64>, Facts)>> {
+pub(super) fn parts(facts: &Metadata, size: u64) -> Option<Vec<(Range<u64>, Metadata)>> {
     let (mut parts, mut start) = (Vec::new(), 0_u64);
     for run in facts.get(PARTS)?.split(',') {
         let (count, rest) = run.split_once(':')?;

@@ -6,7 +6,7 @@ use gossip_cdn_service::multipart::{MAX_PARTS, upload_error};
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};
 
-use super::checksums::{Algorithm, COMPOSITE, FULL, Facts, Intake, KIND, with_checksum};
+use super::checksums::{Algorithm, COMPOSITE, FULL, Intake, KIND, Metadata, with_checksum};
 use super::errors::{ApiError, api_error};
 use super::write::{chunks, described, noted_tag};
 use super::{Answer, Call, list, read, timestamp};
@@ -41,7 +41,7 @@ async fn put_part(
     mut intake: Intake<'_>,
     mut chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
     trailers: Option<TrailingHeaders>,
-) -> Result<Facts, ApiError> {
+) -> Result<Metadata, ApiError> {
     let number = number.try_into().ok().filter(|number| (1..=MAX_PARTS).contains(number));
     let number = number.ok_or_else(|| api_error!(InvalidArgument, "Parts have the numbers 1 to {MAX_PARTS}."))?;
     let mut part = upload.write_part().await.map_err(upload_error)?;

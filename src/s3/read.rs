@@ -12,7 +12,7 @@ use http1::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, dto};
 use send_wrapper::SendWrapper;
 
-use super::checksums::{CHECKSUM, Facts, KIND, with_checksum};
+use super::checksums::{CHECKSUM, KIND, Metadata, with_checksum};
 use super::conditions::is_modified;
 use super::errors::{ApiError, api_error};
 use super::{Answer, Call, layout, list, seconds, timestamp};
@@ -27,11 +27,11 @@ pub(super) fn tag(noted: Option<String>, hash: &ContentHash) -> dto::ETag {
 }
 
 pub(super) fn tag_of(payload: &Payload) -> dto::ETag {
-    tag(facts_of(payload).get(TAG).cloned(), &payload.hash)
+    tag(metadata_of(payload).get(TAG).cloned(), &payload.hash)
 }
 
-pub(super) fn facts_of(payload: &Payload) -> &Facts {
-    payload.object.as_ref().map_or(const { &Facts::new() }, |object| &object.facts)
+pub(super) fn metadata_of(payload: &Payload) -> &Metadata {
+    payload.object.as_ref().map_or(const { &Metadata::new() }, |object| &object.facts)
 }
 
 /// Checks that a key and a version can name an object. The empty key holds the settings of the bucket.
@@ -70,7 +70,7 @@ pub(super) async fn bytes(
 
 /// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
 fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), ApiError> {
-    let (Payload { size, media_type, object, .. }, facts) = (&found.payload, facts_of(&found.payload));
+    let (Payload { size, media_type, object, .. }, facts) = (&found.payload, metadata_of(&found.payload));
     let tag = format!("\"{}\"", tag_of(&found.payload).value());
     let mut headers = HeaderMap::with_capacity(8);
     add(&mut headers, "etag", &tag);
@@ -111,8 +111,8 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
 }
 
 /// The bytes and the checksum of a part; `None` if it is the whole object.
-fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Facts)>, ApiError> {
-    let (facts, missing) = (facts_of(&found.payload), || api_error!(InvalidPart, "The object has no part {number}."));
+fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Metadata)>, ApiError> {
+    let (facts, missing) = (metadata_of(&found.payload), || api_error!(InvalidPart, "The object has no part {number}."));
     let Some(parts) = layout::parts(facts, found.payload.size) else { return if number == 1 { Ok(None) } else { Err(missing()) } };
     add(headers, "x-amz-mp-parts-count", &parts.len().to_string());
     facts.get(KIND).inspect(|kind| add(headers, KIND, kind));
@@ -157,10 +157,10 @@ pub(super) async fn get_object_attributes(
 ) -> Answer<dto::GetObjectAttributesOutput> {
     let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = request.input;
     let Found { version, payload, .. } = find(call, &bucket, &key, version_id.as_deref())?;
-    let (facts, limit) = (facts_of(&payload), list::limit(max_parts)?);
+    let (facts, limit) = (metadata_of(&payload), list::limit(max_parts)?);
     let object_parts = layout::parts(facts, payload.size).map(|parts| {
         let total_parts_count = parts.len().try_into().ok();
-        let listed = |(number, (range, facts)): (i32, (Range<u64>, Facts))| {
+        let listed = |(number, (range, facts)): (i32, (Range<u64>, Metadata))| {
             with_checksum!(facts, ObjectPart { part_number: Some(number), size: (range.end - range.start).try_into().ok() })
         };
         let parts: Vec<_> = (1..).zip(parts).filter(|(number, _)| Some(*number) > part_number_marker).take(limit).map(listed).collect();

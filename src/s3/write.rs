@@ -10,7 +10,7 @@ use gossip_cdn_service::blobs::Arrived;
 use gossip_cdn_service::{media, objects};
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};
 
-use super::checksums::{Algorithm, FULL, Facts, Intake, KIND, cut, with_checksum};
+use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
 use super::read::{self, check_name};
@@ -48,7 +48,7 @@ pub(super) fn chunks(body: Option<dto::StreamingBlob>) -> impl Stream<Item = Res
     stream::iter(body).flatten().map_err(cut)
 }
 
-pub(super) fn noted_tag(facts: &Facts) -> Option<dto::ETag> {
+pub(super) fn noted_tag(facts: &Metadata) -> Option<dto::ETag> {
     facts.get(TAG).cloned().map(dto::ETag::Strong)
 }
 
@@ -59,7 +59,7 @@ async fn put(
     mut intake: Intake<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
     trailers: Option<TrailingHeaders>,
-) -> Result<Facts, ApiError> {
+) -> Result<Metadata, ApiError> {
     let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
     let mut facts = intake.finish(trailers).await?;
     facts.extend(Algorithm::among(&facts).map(|_| (KIND.to_owned(), FULL.to_owned())));

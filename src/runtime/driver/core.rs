@@ -35,7 +35,7 @@ pub(super) enum Message {
 }
 
 /// An output of the core that needs the network, or reads payloads.
-pub(super) enum Errand {
+pub(super) enum Task {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),
     Fetch(Fetch),
@@ -57,7 +57,7 @@ pub(super) struct Core {
     delivered: watch::Sender<u64>,
     settling: watch::Sender<Settling>,
     alone: Arc<AtomicBool>,
-    pub(super) errands: Vec<Errand>,
+    pub(super) tasks: Vec<Task>,
     /// When the core wants its next tick.
     deadline: Option<protocol::Instant>,
     pub(super) leaving: bool,
@@ -92,7 +92,7 @@ impl Core {
             delivered,
             settling,
             alone,
-            errands: Vec::new(),
+            tasks: Vec::new(),
             deadline: None,
             leaving: false,
             failed: false,
@@ -135,7 +135,7 @@ impl Core {
 
     /// Cancels what the core asked for. Calls that still wait are kept for the next core.
     pub(super) fn let_go(&mut self) {
-        self.errands.clear();
+        self.tasks.clear();
         self.persists.let_go();
         self.settling.send_modify(|settling| settling.done = settling.asked);
     }
@@ -215,12 +215,12 @@ impl Core {
 
     fn perform(&mut self, output: Output) {
         match output {
-            Output::Call(call, target, request) => self.errands.push(Errand::Call(call, target, request)),
-            Output::Join(call, address, join) => self.errands.push(Errand::Join(call, address, Box::new(join))),
-            Output::Inspect(call, hashes) => self.errands.push(Errand::Inspect(call, hashes)),
-            Output::Fetch(fetch) => self.errands.push(Errand::Fetch(fetch)),
-            Output::Hurry(transfer) => self.errands.push(Errand::Hurry(transfer)),
-            Output::Heartbeat(heartbeat) => self.errands.push(Errand::Heartbeat(heartbeat)),
+            Output::Call(call, target, request) => self.tasks.push(Task::Call(call, target, request)),
+            Output::Join(call, address, join) => self.tasks.push(Task::Join(call, address, Box::new(join))),
+            Output::Inspect(call, hashes) => self.tasks.push(Task::Inspect(call, hashes)),
+            Output::Fetch(fetch) => self.tasks.push(Task::Fetch(fetch)),
+            Output::Hurry(transfer) => self.tasks.push(Task::Hurry(transfer)),
+            Output::Heartbeat(heartbeat) => self.tasks.push(Task::Heartbeat(heartbeat)),
             Output::Persist(persist) => {
                 let told = self.changes.of_persist(&persist);
                 self.persists.push(persist, told);

@@ -87,7 +87,7 @@ pub struct Transfers {
 
 /// Carries out the transfers, on a thread of its own.
 #[derive(Debug)]
-pub struct Courier {
+pub struct TransferWorker {
     orders: mpsc::Receiver<TransferOrder>,
     store: Store,
     cluster: String,
@@ -95,9 +95,9 @@ pub struct Courier {
 
 impl Transfers {
     /// Makes the handle and its courier, for a node of that cluster.
-    pub fn new(store: Store, cluster: String) -> (Self, Courier) {
+    pub fn new(store: Store, cluster: String) -> (Self, TransferWorker) {
         let (sender, receiver) = mpsc::channel(gossip_cdn_protocol::transfer::MAX_RUNNING);
-        (Self { rates: BTreeMap::new(), orders: sender }, Courier { orders: receiver, store, cluster })
+        (Self { rates: BTreeMap::new(), orders: sender }, TransferWorker { orders: receiver, store, cluster })
     }
 
     /// Fetches payloads; resolves when each is durable here or has failed.
@@ -123,7 +123,7 @@ impl Transfers {
     }
 }
 
-impl Courier {
+impl TransferWorker {
     /// Whether there is room for the payloads. If the disk's room is unknown, says yes; a write then shows whether it
     /// is full.
     fn has_room(&self, fetch: &Fetch) -> bool {
