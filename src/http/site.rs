@@ -13,7 +13,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::VersionId;
 use gossip_cdn_schema::keys::{base_name, is_folder};
-use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
 use gossip_cdn_store::KeyQuery;
@@ -37,10 +37,16 @@ pub(crate) struct FolderQuery {
 }
 
 /// Answers a `GET` or `HEAD` of a client that may read the bucket.
-pub(crate) async fn answer(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
-    let found = if is_folder(&path.key) { folder(request, service, path, stage).await } else { file(request, service, path, stage).await };
+pub(crate) async fn answer(
+    request: &HttpRequest,
+    service: &Data<Service>,
+    path: &KeyPath,
+    policy: ContentPolicy,
+) -> Result<HttpResponse, Error> {
+    let found =
+        if is_folder(&path.key) { folder(request, service, path, policy).await } else { file(request, service, path, policy).await };
     let Err(error @ (Error::UnknownBlob | Error::Deleted(_))) = found else { return found };
-    if let Some(page) = download::as_not_found(request, service, path.with_key("404.html".to_owned()).id(), stage).await? {
+    if let Some(page) = download::as_not_found(request, service, path.with_key("404.html".to_owned()).id(), policy).await? {
         return Ok(page);
     }
     if !has_folder(service, &path.with_key(String::new()))? {
@@ -49,17 +55,17 @@ pub(crate) async fn answer(request: &HttpRequest, service: &Data<Service>, path:
     Err(if matches!(error, Error::UnknownBlob) { Error::UnknownKey } else { error })
 }
 
-async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
+async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, policy: ContentPolicy) -> Result<HttpResponse, Error> {
     if !has_object(service, path)? && has_folder(service, &path.with_key(format!("{}/", path.key)))? {
         return Ok(add_slash(request));
     }
     let mut query: DownloadQuery = query_of(request);
     // Pages write `app.css?version=2` to get past caches.
     query.version = query.version.filter(|version| version.parse::<VersionId>().is_ok());
-    download::serve(request, service, path.id(), None, &query, stage).await
+    download::serve(request, service, path.id(), None, &query, policy).await
 }
 
-async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, stage: Stage) -> Result<HttpResponse, Error> {
+async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, policy: ContentPolicy) -> Result<HttpResponse, Error> {
     let (FolderQuery { zip, after }, index) = (query_of(request), path.with_key(format!("{}index.html", path.key)));
     if !has_folder(service, path)? {
         Err(Error::UnknownBlob)
@@ -68,7 +74,7 @@ async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, 
     } else if zip.as_deref().is_some_and(is_set) {
         zip::answer(request, service, path)
     } else if has_object(service, &index)? {
-        file(request, service, &index, stage).await
+        file(request, service, &index, policy).await
     } else {
         listing::answer(service, path, &after.unwrap_or_default())
     }

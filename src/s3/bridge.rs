@@ -13,7 +13,7 @@ use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_server::body::{Body, GivenUp};
-use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request;
 use gossip_cdn_service::Error;
@@ -122,7 +122,7 @@ fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
     }
     protect(call, &mut answer, head.headers.get("content-type").and_then(|value| value.to_str().ok()).unwrap_or_default());
     answer.insert_header(("x-amz-request-id", request::id_of(&call.request)));
-    answer.extensions_mut().insert(request::SmallLetters);
+    answer.extensions_mut().insert(request::LowercaseHeaders);
     match length {
         _ if status == StatusCode::NOT_MODIFIED => answer.finish(),
         Some(length) => answer.body(SizedStream::new(length, body.map_err(io::Error::other))),
@@ -142,7 +142,7 @@ fn amended(call: &Call, xml: Bytes) -> Bytes {
 
 /// Keeps the scripts in an object off the node's origin, and lets other origins read what is meant for them.
 fn protect(call: &Call, answer: &mut HttpResponseBuilder, media_type: &str) {
-    if let Some(policy) = Stage::Blob.policy(media_type) {
+    if let Some(policy) = ContentPolicy::Blob.header(media_type) {
         answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
     }
     answer.insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }));

@@ -15,9 +15,9 @@ const CSP_OF_PDF: &str = "default-src 'none'";
 const CSP_OF_PAGE: &str = "sandbox allow-same-origin allow-downloads allow-popups allow-popups-to-escape-sandbox; default-src 'none'; \
                            img-src 'self' data:; media-src 'self'; font-src 'self' data:; style-src 'self' 'unsafe-inline'";
 
-/// Where a browser gets a payload.
+/// What a browser may do with a payload. That depends on the URL by which it gets it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum ContentPolicy {
     /// By its GUID. The browser saves a page.
     Blob,
     /// By its key, under the node's name. The browser shows a page without running it.
@@ -26,9 +26,9 @@ pub enum Stage {
     Site,
 }
 
-impl Stage {
+impl ContentPolicy {
     /// The content security policy of a payload of that type.
-    pub fn policy(self, media_type: &str) -> Option<HeaderValue> {
+    pub fn header(self, media_type: &str) -> Option<HeaderValue> {
         Some(HeaderValue::from_static(match self {
             Self::Site => return None,
             // A browser takes the last type of a list.

@@ -31,7 +31,7 @@ const MAX_ID: usize = 64;
 
 /// In the extensions of an answer: its header names stay in lower case. S3 clients read names of metadata from them.
 #[derive(Debug)]
-pub struct SmallLetters;
+pub struct LowercaseHeaders;
 
 /// In the extensions of a request: its id.
 struct RequestId(Option<String>);
@@ -90,7 +90,7 @@ pub async fn observe<B: MessageBody + 'static>(
         answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
-    let has_capitals = !answer.response().extensions().contains::<SmallLetters>();
+    let has_capitals = !answer.response().extensions().contains::<LowercaseHeaders>();
     answer.response_mut().head_mut().set_camel_case_headers(has_capitals);
     Ok(answer)
 }

@@ -22,7 +22,7 @@ use futures_util::stream;
 use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 use gossip_cdn_schema::links::{is_payload, link};
-use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
@@ -76,7 +76,7 @@ pub(crate) async fn download(
     query: Query<DownloadQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    serve(&request, &service, *blob, None, &query, Stage::Blob).await.map_err(shared)
+    serve(&request, &service, *blob, None, &query, ContentPolicy::Blob).await.map_err(shared)
 }
 
 /// Downloads the payload of a blob by the link that ends in its file's name.
@@ -91,7 +91,7 @@ pub(crate) async fn download_named(
     query: Query<DownloadQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    serve(&request, &service, *blob, Some(&path.1), &query, Stage::Blob).await.map_err(shared)
+    serve(&request, &service, *blob, Some(&path.1), &query, ContentPolicy::Blob).await.map_err(shared)
 }
 
 /// Keeps `/blobs/{id}/versions` and the like for their own routes.
@@ -167,7 +167,7 @@ pub(crate) async fn serve(
     blob: BlobId,
     name: Option<&str>,
     query: &DownloadQuery,
-    stage: Stage,
+    policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
     let started = Instant::now();
     let wanted = query.version.as_deref().map(str::parse::<VersionId>).transpose()?;
@@ -184,7 +184,7 @@ pub(crate) async fn serve(
     let conflict = record.versions().len() > 1;
     let now = (service.wall)();
     let modified = last_modified(version.stamp, now);
-    let subject = Subject { blob, version, modified, payload, pinned: wanted.is_some(), save, in_browser, conflict, stage };
+    let subject = Subject { blob, version, modified, payload, pinned: wanted.is_some(), save, in_browser, conflict, policy };
 
     match conditional::of_read(request.headers(), payload.hash, version.stamp, now) {
         ReadOutcome::Failed => return Err(Error::Precondition(Some(payload.hash))),
@@ -227,12 +227,12 @@ pub(crate) async fn as_not_found(
     request: &HttpRequest,
     service: &Service,
     blob: BlobId,
-    stage: Stage,
+    policy: ContentPolicy,
 ) -> Result<Option<HttpResponse>, Error> {
     let Some(found) = service.find_live(blob)? else { return Ok(None) };
     let (version, payload, opened) = (found.version, &found.payload, service.open(&found, 0).await?);
     let modified = last_modified(version.stamp, (service.wall)());
-    let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, stage };
+    let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, policy };
     let mut answer = HttpResponse::NotFound();
     headers::describe(&mut answer, subject, cache_status(&opened));
     let sent = if request.method() == Method::HEAD { 0 } else { payload.size };

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use actix_web::HttpResponseBuilder;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
-use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::media::BYTES;
 
 use crate::syntax::digests;
@@ -35,7 +35,7 @@ pub(crate) struct Subject<'a> {
     pub(crate) in_browser: bool,
     /// Concurrent versions exist.
     pub(crate) conflict: bool,
-    pub(crate) stage: Stage,
+    pub(crate) policy: ContentPolicy,
 }
 
 /// Adds the headers that a 304 needs (RFC 9110 section 15.4.5) and every answer has.
@@ -59,26 +59,26 @@ pub(crate) fn validate(answer: &mut HttpResponseBuilder, subject: Subject<'_>) {
 
 /// Adds the headers of an answer that carries the payload.
 pub(crate) fn describe(answer: &mut HttpResponseBuilder, subject: Subject<'_>, cache_status: HeaderValue) {
-    let Subject { blob, payload, save, in_browser, conflict, stage, .. } = subject;
+    let Subject { blob, payload, save, in_browser, conflict, policy, .. } = subject;
     validate(answer, subject);
     kept(answer, payload, |_| true);
     if payload.object.is_some() {
         answer.insert_header((BLOB, value(blob)));
     }
-    if let Some(policy) = stage.policy(&payload.media_type) {
+    if let Some(policy) = policy.header(&payload.media_type) {
         answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
     }
     let readable = if in_browser && !save { readable(&payload.media_type) } else { None };
     let readable = readable.and_then(|text| HeaderValue::try_from(text).ok());
     answer
         .insert_header((header::CONTENT_TYPE, readable.unwrap_or_else(|| media_type(payload))))
-        .insert_header((header::CONTENT_DISPOSITION, disposition::of_payload(stage, payload, save)))
+        .insert_header((header::CONTENT_DISPOSITION, disposition::of_payload(policy, payload, save)))
         .insert_header((digests::REPR_DIGEST, digests::value(&payload.sha256)))
         .insert_header((header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") }))
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }))
         .insert_header((header::CROSS_ORIGIN_RESOURCE_POLICY, const { HeaderValue::from_static("cross-origin") }))
         .insert_header((header::CACHE_STATUS, cache_status));
-    if conflict && stage != Stage::Site {
+    if conflict && policy != ContentPolicy::Site {
         // The link leads to the versions.
         answer.insert_header((header::LINK, value(format_args!("</blobs/{blob}/versions>; rel=\"version-history\""))));
     }

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::object::Object;
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::body::Body;
-use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::objects;
@@ -57,7 +57,7 @@ pub(crate) fn read_bucket() -> Route {
 }
 
 async fn read(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    site::answer(&request, &service, &path, Stage::Sandbox).await.map_err(download::shared)
+    site::answer(&request, &service, &path, ContentPolicy::Sandbox).await.map_err(download::shared)
 }
 
 /// Lets scripts of other origins send conditional requests and ranges.

@@ -6,7 +6,7 @@
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
@@ -54,7 +54,7 @@ async fn answer(request: &HttpRequest, service: &Data<Service>, bucket: &str) ->
     }
     let path = KeyPath::new(service.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
     let exposure = auth::admit(request, service, Some(&path), None).await?;
-    let answer = super::answer(request, service, &path, Stage::Site).await;
+    let answer = super::answer(request, service, &path, ContentPolicy::Site).await;
     let mut answer = answer.map_err(download::shared).unwrap_or_else(HttpResponse::from_error);
     auth::confine(exposure, answer.headers_mut());
     Ok(answer)

@@ -11,7 +11,7 @@ use actix_web::http::header::HeaderValue;
 use gossip_cdn_protocol::Payload;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::keys::base_name;
-use gossip_cdn_server::content_policy::Stage;
+use gossip_cdn_server::content_policy::ContentPolicy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Types that a browser shows without running anything in them, besides texts.
@@ -117,10 +117,10 @@ fn ascii_name(name: &str) -> String {
 const PAGES: [&str; 3] = ["application/xhtml+xml", "image/svg+xml", "text/html"];
 
 /// The `Content-Disposition` of a payload. The one that an object keeps cannot open what a browser has to save.
-pub(crate) fn of_payload(stage: Stage, payload: &Payload, save: bool) -> HeaderValue {
+pub(crate) fn of_payload(policy: ContentPolicy, payload: &Payload, save: bool) -> HeaderValue {
     let Payload { media_type, file_name, object, .. } = payload;
     let Some(object) = object else { return content_disposition(media_type, file_name.as_deref(), save) };
-    let is_page = !save && (stage == Stage::Site || stage == Stage::Sandbox && PAGES.contains(&&*essence(media_type)));
+    let is_page = !save && (policy == ContentPolicy::Site || policy == ContentPolicy::Sandbox && PAGES.contains(&&*essence(media_type)));
     let opens = is_page || !save && is_inline(media_type);
     let kept = object.headers.get("content-disposition").filter(|kept| opens || essence(kept) == "attachment");
     match kept.and_then(|kept| HeaderValue::from_str(kept).ok()) {
