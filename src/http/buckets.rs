@@ -1,4 +1,4 @@
-//! The buckets of this node's owner in JSON: lists of buckets and of keys, and their settings.
+//! The JSON routes for buckets: list, create and remove buckets, list their keys, and make them public.
 
 pub(crate) mod keys;
 pub(crate) mod objects;
@@ -85,7 +85,7 @@ pub(crate) async fn list_keys(
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(KeysResponse { bucket, folders: page.folders, objects, next: page.next }))
 }
 
-/// Makes a private bucket.
+/// Creates a private bucket.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
     responses((status = 201, description = "Made", body = BucketResponse),
         (status = 200, description = "It was there, and stays as it is", body = BucketResponse)))]

@@ -1,8 +1,8 @@
-//! The message history: taking a message, reading delivered messages and pending ones.
+//! The routes of the message history: send a message, and list delivered or pending ones.
 //!
-//! A cursor is `<index>.<node id>`: a place in this node's order of delivery. It means nothing to other nodes.
+//! A cursor is `<index>.<node id>`: a position in this node's delivery order. It is not valid at other nodes.
 //!
-//! Clients never see the messages that carry conditional writes, because these name keys that may be private.
+//! Clients never see the internal messages that carry conditional writes, because those name keys that may be private.
 
 pub(crate) mod stream;
 
@@ -122,7 +122,7 @@ pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
     Err(Error::Invalid("bad-cursor", format!("The cursor belongs to node {node}, but this is node {me}, which has its own order.")))
 }
 
-/// Takes a message into the history.
+/// Sends a message.
 #[utoipa::path(tag = "messages", params(Manner), request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
     responses((status = 201, description = "Delivered here; an ordered message is decided, and reads show it as delivered", body = AcceptedMessage),
         (status = 202, description = "Durable on this node, but not delivered yet", body = AcceptedMessage),

@@ -1,9 +1,9 @@
-//! The node's page. It is useful without scripts: it shows the node, a form, the newest blobs, the buckets and
-//! the members. The modules of `web/` replace it with the live page.
+//! The web UI. Without scripts it shows the status, an upload form, the newest blobs, the buckets and the members. The
+//! scripts in `web/` replace that with a live view.
 //!
-//! 1. Names and types come from strangers, so all text enters the page through [`Text`].
-//! 2. The page runs only the embedded modules ([`gossip_cdn_server::page`]), which together have less than 150 KB.
-//! 3. A client that may not read gets the page without anything of the network in it.
+//! 1. File names and media types are untrusted input, so all text is escaped by [`Text`].
+//! 2. The page runs only the embedded scripts ([`gossip_cdn_server::page`]), which total less than 150 KB.
+//! 3. A client without the read right gets a page that reveals nothing about the network.
 
 use std::fmt::Display;
 

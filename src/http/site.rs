@@ -1,8 +1,8 @@
-//! A bucket as a web site: what a read of a path gets.
+//! Serves a bucket as a static web site.
 //!
-//! 1. A key gets its object. If it has none, but a folder has its name, the client is sent there.
-//! 2. A folder gets its `index.html`, or else a list. With `?zip` it gets an archive.
-//! 3. Everything else gets the bucket's `404.html`, or else a problem.
+//! 1. A path that names an object returns it. A path that names a folder without its final slash is redirected.
+//! 2. A folder returns its `index.html`, or else a list of its files. With `?zip` it returns an archive.
+//! 3. Any other path returns the bucket's `404.html`, or else an error.
 
 mod hosts;
 mod listing;

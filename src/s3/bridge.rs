@@ -1,4 +1,4 @@
-//! From actix-web to `s3s` and back. The two use different releases of the crate `http`.
+//! Converts requests and responses between actix-web and `s3s`, which use different releases of the crate `http`.
 
 use std::cell::{Cell, OnceCell};
 use std::io;

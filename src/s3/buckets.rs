@@ -1,6 +1,6 @@
-//! Buckets and their settings.
+//! The bucket operations of S3, and its access control lists (ACLs).
 //!
-//! A bucket is `private` or `public-read`, and its objects are as it is. There are no other access control lists.
+//! A bucket is either `private` or `public-read`, and its objects inherit that. There are no other ACLs.
 
 use gossip_cdn_protocol::grant::Right;
 use gossip_cdn_protocol::object::Object;
@@ -128,7 +128,7 @@ pub(super) async fn put_object_acl(call: &Call, request: S3Request<dto::PutObjec
     let dto::PutObjectAclInput { bucket, key, version_id, .. } = request.input;
     find(call, &bucket, &key, version_id.as_deref())?;
     if call.wants_public()? != call.bucket(&bucket)?.config.is_public {
-        return Err(api_error!(NotImplemented, "An object is as public as its bucket. Change the bucket, or use another one."));
+        return Err(api_error!(NotImplemented, "Objects inherit the ACL of their bucket. Change the bucket's ACL, or use another bucket."));
     }
     Ok(S3Response::new(Default::default()))
 }

@@ -1,6 +1,6 @@
-//! The checksums of S3, and the check of a body against everything that its client said of it.
+//! The checksums of S3, and the verification of a body against the length and checksums that its client announced.
 //!
-//! An object or a part keeps at most one checksum, among its facts, under the name of its header.
+//! An object or a part stores at most one checksum in its system metadata, under the name of the header.
 
 use std::collections::BTreeMap;
 

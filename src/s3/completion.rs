@@ -51,7 +51,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
     let parts = choose(named, &upload.parts(0, MAX_PARTS.into()).await.map_err(upload_error)?)?;
     let size: u64 = parts.iter().map(|part| part.size).sum();
     if input.mpu_object_size.is_some_and(|announced| announced.try_into() != Ok(size)) {
-        return Err(api_error!(InvalidRequest, "The parts have {size} bytes, not as many as the request says."));
+        return Err(api_error!(InvalidRequest, "The parts have {size} bytes, which differs from the size in the request."));
     }
     if let Some((algorithm, sum)) = Algorithm::ALL.iter().find_map(|algorithm| Some((algorithm, call.header(algorithm.header())?))) {
         let kind = plan.object.facts.remove(KIND).unwrap_or_else(|| if sum.contains('-') { COMPOSITE } else { FULL }.to_owned());
@@ -77,7 +77,7 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
         let (number, tag) = (named.part_number.unwrap_or_default(), named.e_tag.as_ref().map(dto::ETag::value));
         let part = stored.binary_search_by_key(&number, |part| part.number.into()).ok().map(|at| stored[at].clone());
         let part = part.filter(|part| part.facts.get(TAG).map(String::as_str) == tag);
-        part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or has another entity tag."))
+        part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or has a different entity tag."))
     });
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
     let (_, others) = parts.split_last().ok_or_else(|| api_error!(MalformedXML, "List at least one part."))?;

@@ -1,7 +1,7 @@
-//! Multipart uploads that began at other nodes, as they do behind a load balancer.
+//! Forwards a request for a multipart upload to the node where the upload began, as is needed behind a load balancer.
 //!
-//! This node admits the request, and then passes it on unchanged, like a proxy. The other node checks the client's
-//! signature itself. Requests go only to nodes of the same owner, and only one step.
+//! This node authorizes the request and then proxies it unchanged. The other node checks the client's signature again.
+//! Requests go only to nodes of the same owner, and over only one hop.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Where the parts of a multipart upload lie in its object, for clients that download part by part.
+//! Records the part boundaries of a multipart object, for clients that download it part by part.
 //!
-//! The fact [`PARTS`] lists runs of equal parts as `count:size:checksum`. Checksums are left out if they do not fit. If
-//! the sizes alone do not fit either, the object counts as one part.
+//! The metadata entry [`PARTS`] lists runs of equal parts as `count:size:checksum`. If the entry would be too long, the
+//! checksums are left out. If it is still too long, the object counts as a single part.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The lists of a bucket: three forms of the list of its keys, and the list of its multipart uploads.
+//! The list operations: ListObjects, ListObjectsV2, ListObjectVersions and ListMultipartUploads.
 
 use std::collections::BTreeMap;
 

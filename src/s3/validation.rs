@@ -1,4 +1,4 @@
-//! Which requests are for the S3 API, and which of them the node refuses before `s3s` reads them.
+//! Recognises S3 requests, and refuses unsupported or insufficiently signed ones before `s3s` parses them.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -51,7 +51,7 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     }
     let is_form = || call.header("content-type").is_some_and(|text| text.to_ascii_lowercase().contains("multipart/form-data"));
     if call.request.method() == Method::POST && is_form() {
-        return Err(api_error!(NotImplemented, "This node takes no POST forms. Use a presigned PUT."));
+        return Err(api_error!(NotImplemented, "This node does not support POST forms. Use a presigned PUT."));
     }
     let mut names = headers.keys().map(|name| name.as_str()).chain(call.parameters.iter().map(|(name, _)| name.as_str()));
     names.find(|name| UNMET.iter().any(|start| name.starts_with(start))).map_or_else(|| check_signature(call), |name| Err(unmet(name)))
@@ -64,7 +64,7 @@ pub(super) fn check_plain(call: &Call) -> Result<(), ApiError> {
 }
 
 fn unmet(name: &str) -> ApiError {
-    api_error!(NotImplemented, "This node does not do what {name:?} asks for; nothing was changed.")
+    api_error!(NotImplemented, "This node does not support {name:?}; nothing was changed.")
 }
 
 fn check_signature(call: &Call) -> Result<(), ApiError> {
@@ -110,6 +110,9 @@ fn check_date(call: &Call) -> Result<(), ApiError> {
     if skew <= MAX_SKEW {
         Ok(())
     } else {
-        Err(api_error!(RequestTimeTooSkewed, "The date of the request is over 15 minutes off. Set the clocks."))
+        Err(api_error!(
+            RequestTimeTooSkewed,
+            "The date of the request is more than 15 minutes off. Check the clocks of the client and the node."
+        ))
     }
 }

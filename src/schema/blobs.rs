@@ -127,7 +127,7 @@ pub struct HoldersResponse {
     pub asked: usize,
     /// How many live members there are, this one included.
     pub members: usize,
-    /// How many of them should keep it. Further holders have it in their cache, or are about to let go of it.
+    /// How many of them should keep it. Further holders have it in their cache, or are about to hand it off.
     pub wanted: usize,
 }
 

@@ -29,7 +29,7 @@ pub struct MemberView {
     /// after 15 s of silence.
     #[schema(example = "alive")]
     pub state: &'static str,
-    /// The number of its life.
+    /// Its incarnation number, which grows at each restart and refutation.
     pub incarnation: u64,
     /// When it was last heard, in RFC 3339; null if never since the start.
     pub last_seen: Option<String>,

@@ -29,7 +29,7 @@ pub struct MemberResponse {
     pub overbooked: bool,
     /// alive, suspect, dead, left, forgotten or expelled.
     pub state: &'static str,
-    /// The number of its life.
+    /// Its incarnation number, which grows at each restart and refutation.
     pub incarnation: u64,
     /// When this node last heard from it; null if never since this node started.
     pub last_seen: Option<String>,
@@ -52,7 +52,7 @@ pub struct InvitationResponse {
     pub invitation: String,
     /// How many nodes may join with it.
     pub nodes: u32,
-    /// When it ends.
+    /// When it expires.
     pub until: String,
 }
 

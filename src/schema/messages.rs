@@ -3,12 +3,12 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// A message that was taken.
+/// A message that was accepted.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AcceptedMessage {
     /// Its name.
     pub id: String,
-    /// The node that took it.
+    /// The node that accepted it.
     pub origin: String,
     /// Its number among the messages of that node and channel.
     pub sequence: u64,
@@ -35,7 +35,7 @@ pub struct MessageResponse {
     /// `base64` if the body is not text, else absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encoding: Option<&'static str>,
-    /// When its origin took it, by that node's clock.
+    /// When its origin accepted it, by that node's clock.
     pub sent: String,
     /// When this node delivered it, by this node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -20,7 +20,7 @@ pub struct PlacementResponse {
     pub cached_bytes: u64,
     /// Payloads that it keeps or should keep, and that have too few copies on live nodes; at most 16,384 are counted.
     pub short: usize,
-    /// Payloads that it will fetch, let go of, or count again; likewise.
+    /// Payloads that it will fetch, hand off, or count again; likewise.
     pub open: usize,
     /// Whether it is going through all payloads, so that both numbers may still grow.
     pub sweeping: bool,

@@ -20,7 +20,7 @@ pub struct StatusResponse {
     pub refused: Option<String>,
     /// The version of this program.
     pub version: &'static str,
-    /// The number of its life.
+    /// Its incarnation number, which grows at each restart and refutation.
     pub incarnation: u64,
     /// Whether this request may write: it has a token that may, or the node needs none.
     pub may_write: bool,

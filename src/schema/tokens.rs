@@ -14,7 +14,7 @@ pub struct TokenResponse {
     pub kind: &'static str,
     /// Its rights, separated by commas.
     pub may: String,
-    /// When it ends.
+    /// When it expires.
     pub until: String,
     /// How many bytes it may upload in all; null for any number.
     pub bytes: Option<u64>,
@@ -32,7 +32,7 @@ pub struct TokenResponse {
 /// The tokens of this node's owner.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TokensResponse {
-    /// In the order of their ends.
+    /// Sorted by expiry time.
     pub tokens: Vec<TokenResponse>,
 }
 
@@ -41,7 +41,7 @@ pub struct TokensResponse {
 pub struct ShareResponse {
     /// The link at this node. Its path and query work at every node of the same owner.
     pub url: String,
-    /// When it ends.
+    /// When it expires.
     pub until: String,
     /// Whether this node is private. If not, the link without its query opens the blob for ever.
     pub private: bool,

@@ -1,4 +1,4 @@
-//! Changes at this node as server-sent events. They are hints for live views; the other routes give the present state.
+//! Streams the changes at this node as server-sent events. They are hints for live views, not a complete log.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};

@@ -1,4 +1,4 @@
-//! Closed networks: inviting and expelling nodes and guests. Only a node that has its owner's key can do that.
+//! Invites nodes and guests to a closed network, and expels them. This requires a node that holds its owner's key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(crate) struct InvitationQuery {
     vote: bool,
 }
 
-/// Makes an invitation to this closed network.
+/// Creates an invitation to this closed network.
 #[utoipa::path(tag = "node", params(InvitationQuery), responses(
     (status = 201, description = "The invitation", body = InvitationResponse),
     (status = 400, description = "No node, or a time beyond ten years", content_type = "application/problem+json"),
@@ -72,7 +72,7 @@ pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, servic
     Ok(HttpResponse::Created().insert_header(("Cache-Control", "no-store")).json(shown))
 }
 
-/// Expels a member from this closed network, for good.
+/// Expels a member from this closed network permanently.
 ///
 /// No other node listens to it any more. It keeps the copies that it has.
 #[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
@@ -88,7 +88,7 @@ pub(crate) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Servic
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Expels a guest with all its nodes, for good.
+/// Expels a guest with all its nodes permanently.
 ///
 /// Its blobs stay, and the founder's nodes can delete them from now on.
 #[utoipa::path(tag = "node", params(("name" = String, Path, description = "The guest's name")), responses(

@@ -1,6 +1,6 @@
-//! Metrics for Prometheus.
+//! Prometheus metrics.
 //!
-//! The routes count as they go. The numbers of the core and the store are read for each request.
+//! Requests are counted as they happen. The values of the core and the store are read at each scrape.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -39,11 +39,11 @@ pub(crate) async fn metrics(request: HttpRequest, service: Data<Service>, state:
 /// The traffic between clients and this node.
 fn clients(registry: &mut Registry, service: &Service, state: &State) {
     let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes } = &*service.blobs.counts;
-    registry.register("uploads", "Payloads published by clients", uploads.clone());
+    registry.register("uploads", "Uploads by clients", uploads.clone());
     registry.register_with_unit("uploaded", "Bytes of payloads published by clients", Unit::Bytes, uploaded_bytes.clone());
     registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", state.bodies_stalled.clone());
     registry.register("downloads", "Payloads, whole or in part, sent to clients", downloads.clone());
-    registry.register("downloads_missed", "Downloads whose payload was not here when requested", downloads_missed.clone());
+    registry.register("downloads_missed", "Downloads that were cache misses", downloads_missed.clone());
     registry.register_with_unit("downloaded", "Bytes of payloads sent to clients", Unit::Bytes, downloaded_bytes.clone());
 }
 
@@ -53,20 +53,20 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("blobs", "Live blobs", usage.live_blobs),
         ("tombstones", "Deleted blobs", usage.tombstones),
         ("blobs_in_conflict", "Blobs with concurrent versions", usage.conflicts),
-        ("payloads", "Payloads here", usage.payloads),
-        ("payload_bytes", "Bytes of the payloads here", usage.payload_bytes),
-        ("cache_bytes", "Bytes of the payloads here that are cache", usage.cached_bytes),
-        ("space_bytes", "Bytes that this node gives to payloads", service.store.space().given),
-        ("object_store_unsent_bytes", "Bytes that wait to be sent to the object store", usage.vault.unwrap_or_default().unsent_bytes),
+        ("payloads", "Payloads stored at this node", usage.payloads),
+        ("payload_bytes", "Bytes of the payloads stored at this node", usage.payload_bytes),
+        ("cache_bytes", "Bytes of cached payloads, which may be evicted", usage.cached_bytes),
+        ("space_bytes", "Capacity of this node for payloads, in bytes", service.store.space().given),
+        ("object_store_unsent_bytes", "Bytes waiting to be uploaded to the object store", usage.vault.unwrap_or_default().unsent_bytes),
         ("object_store_failing", "Whether requests to the object store fail", service.store.vault_fault().is_some().into()),
-        ("payloads_short", "Payloads of this node with too few copies on live nodes", placement.short as u64),
-        ("payloads_open", "Payloads that this node will fetch, let go of or count again", placement.open as u64),
+        ("payloads_short", "Under-replicated payloads that this node keeps or should keep", placement.short as u64),
+        ("payloads_open", "Payloads in the repair queue: to be fetched, handed off or counted again", placement.open as u64),
         ("payloads_damaged", "Payloads that are missing because their copy here was damaged", usage.damaged),
         ("scrub_running", "Whether a scrub is under way", u64::from(scrub.running)),
         ("scrub_payloads", "Payloads checked by the current or last scrub", scrub.payloads),
         ("scrub_bytes", "Bytes checked by the current or last scrub", scrub.bytes),
         ("scrub_bad", "Damaged payloads found by the current or last scrub", scrub.bad),
-        ("scrub_records_bad", "Damaged rows of records found by the last scrub", scrub.records_bad),
+        ("scrub_records_bad", "Damaged records found by the last scrub", scrub.records_bad),
         (
             "scrub_finished_seconds",
             "When the last scrub ended, in seconds since 1970; 0 before the first",
@@ -74,7 +74,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ),
         ("payloads_wanted", "Payloads that this node needs and does not have yet", status.wanted as u64),
         ("members_live", "Live members that have answered this node, including itself", status.live_members as u64),
-        ("local_health", "Factor on the timeouts for other nodes: 1 when well, 8 under strain", u64::from(status.local_health)),
+        ("local_health", "Lifeguard multiplier of the probe timeouts: 1 when healthy, 8 when overloaded", u64::from(status.local_health)),
         ("uploads_running", "Uploads in progress", service.blobs.uploads_running() as u64),
         ("incarnation", "Incarnation of this node", status.incarnation),
         ("store_ailing", "1 while the store cannot be written", u64::from(service.store.ailment().is_some())),
@@ -97,9 +97,9 @@ fn counters(registry: &mut Registry, service: &Service, status: &Status) {
         ("store_reopenings", "Times that the store was reopened after a failure", reopenings),
         ("payloads_found_damaged", "Copies of payloads found damaged", payloads),
         ("payloads_replaced", "Damaged copies of payloads replaced by good ones from other nodes", replaced),
-        ("records_found_damaged", "Records whose row was damaged at the start", records),
+        ("records_found_damaged", "Records found damaged at startup", records),
     ];
-    let of_core = status::named(&status.counters).into_iter().map(|(name, value)| (name, "Counted by the core, as in /status", value));
+    let of_core = status::named(&status.counters).into_iter().map(|(name, value)| (name, "Protocol counter, also shown in /status", value));
     for (name, help, value) in of_store.into_iter().chain(of_core).chain(status::transfers(&service.store.traffic())) {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);
@@ -113,5 +113,5 @@ fn misbehaviour(registry: &mut Registry, state: &State, status: &Status) {
     for (kind, count) in status::misbehaviour_by_kind(state, status) {
         family.get_or_create(&[("kind", kind)]).inc_by(count);
     }
-    registry.register("misbehaviour", "Violations of the protocol by peers, by kind", family);
+    registry.register("misbehaviour", "Protocol violations by peers, by kind", family);
 }

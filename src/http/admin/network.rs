@@ -1,5 +1,4 @@
-//! The network as this node sees it, in the form of the bootstrap node's map: the members with their reports, and the
-//! exchanges with this node.
+//! The map of the network as this node sees it: the members, their status reports, and its recent gossip exchanges.
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, get};

@@ -1,4 +1,4 @@
-//! The scrub: this route starts it, and the status shows it.
+//! Starts a scrub, which verifies all stored payloads, and reports its progress.
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, post};

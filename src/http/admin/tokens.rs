@@ -34,7 +34,7 @@ const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 pub(crate) struct TokenQuery {
     /// Its rights, separated by commas: read, write, delete, admin; `read,write` by default.
     may: Option<String>,
-    /// For how many seconds it holds; 30 days by default.
+    /// For how many seconds it is valid; 30 days by default.
     seconds: Option<u64>,
     /// How many bytes it may upload in all; any number by default.
     bytes: Option<u64>,
@@ -51,11 +51,11 @@ pub(crate) struct TokenQuery {
 pub(crate) struct ShareQuery {
     /// The blob's GUID.
     blob: String,
-    /// For how many seconds the link opens; a week by default.
+    /// For how many seconds the link is valid; a week by default.
     seconds: Option<u64>,
 }
 
-/// Issues a token or a key pair, which holds at every node of this node's owner.
+/// Issues a token or a key pair, which is valid at every node of this node's owner.
 #[utoipa::path(tag = "tokens", params(TokenQuery), responses(
     (status = 201, description = "The token", body = TokenResponse),
     (status = 400, description = "An unknown right, a time beyond ten years, or too long a name", content_type = "application/problem+json"),
@@ -96,7 +96,7 @@ pub(crate) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Resul
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(TokensResponse { tokens }))
 }
 
-/// Revokes a token or a key pair, for good.
+/// Revokes a token or a key pair permanently.
 #[utoipa::path(tag = "tokens", params(("id" = String, Path, description = "The token's id")), responses(
     (status = 204, description = "The revocation is on this node's disk, and on its way to the others"),
     (status = 404, description = "This node knows no token with that id", content_type = "application/problem+json"),
@@ -108,7 +108,7 @@ pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Servi
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Makes a link that opens a blob without a token, until it ends.
+/// Makes a link that opens a blob without a token, until it expires.
 #[utoipa::path(tag = "tokens", params(ShareQuery), responses((status = 201, description = "The link", body = ShareResponse),
     (status = 404, description = "Unknown", content_type = "application/problem+json"),
     (status = 409, description = "The network is open", content_type = "application/problem+json"),

@@ -1,4 +1,4 @@
-//! Deleting writes a tombstone over everything this node has seen of the blob.
+//! The routes that delete blobs. A delete writes a tombstone that supersedes all versions that this node has seen.
 
 use actix_web::web::{Data, Path, ReqData};
 use actix_web::{HttpRequest, HttpResponse, delete};

@@ -1,4 +1,4 @@
-//! The headers of answers that carry a payload, or say that the client has it.
+//! The response headers of downloads, and of 304 Not Modified.
 
 use std::fmt::{Display, Write as _};
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! Lists of blobs, in the orders that have an index.
+//! Paginated lists of blobs: newest first, by name, or by id.
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};

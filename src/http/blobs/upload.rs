@@ -1,8 +1,8 @@
-//! The routes for uploads: new blobs and replaced ones. [`gossip_cdn_service::blobs`] stores and publishes them.
+//! The upload routes, which create or replace blobs. [`gossip_cdn_service::blobs`] stores and publishes them.
 //!
-//! 1. An upload is published only when its whole body is here and has the digest that its sender claimed. A form
-//!    publishes nothing before all of its files are here.
-//! 2. If the request gives neither name nor type, the replaced version's name and type stay.
+//! 1. An upload is published only when its whole body has arrived and matches the digest that the client sent. A form
+//!    publishes nothing until all of its files have arrived.
+//! 2. If a replacement specifies neither a file name nor a media type, it keeps those of the previous version.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! The bucket or key that a request names. [`gossip_cdn_schema::keys`] lists the forms of its path.
+//! Parses the bucket and key in a request's path. [`gossip_cdn_schema::keys`] lists the forms of such paths.
 //!
-//! The node reads a path once, so the check of rights and the route cannot understand it differently.
+//! The path is parsed once, so the access check and the route cannot interpret it differently.
 
 use actix_web::HttpRequest;
 use gossip_cdn_protocol::BlobId;

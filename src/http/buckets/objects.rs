@@ -1,4 +1,4 @@
-//! The routes of keys. An object is a blob, so they lead to the uploads, downloads and deletes of blobs.
+//! The routes of `/BUCKET/KEY`. An object is a blob, so they reuse the upload, download and delete of blobs.
 
 use actix_web::guard::{self, GuardContext};
 use actix_web::http::header::HeaderMap;

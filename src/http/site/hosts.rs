@@ -1,7 +1,7 @@
-//! Buckets with host names of their own (`--host NAME=BUCKET`).
+//! Virtual hosts: buckets that have their own host name (`--host NAME=BUCKET`).
 //!
-//! The scripts of such a bucket run, and can send any request to that name. So no such request reaches an API of the
-//! node.
+//! Scripts in such a bucket are allowed to run, and can send any request to that host name. So requests to it never
+//! reach the APIs of the node.
 
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;

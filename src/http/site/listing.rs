@@ -1,4 +1,4 @@
-//! The list of a folder in HTML. Its links are relative, so it is the same under every path and name of its bucket.
+//! The HTML listing of a folder. Its links are relative, so it works under every path and host name of its bucket.
 
 use actix_web::HttpResponse;
 use gossip_cdn_schema::blobs::written;

@@ -1,8 +1,9 @@
-//! A folder as a zip archive, without compression. The node writes it while the client reads it.
+//! Streams a folder as an uncompressed zip archive.
 //!
-//! 1. Memory grows with the number of files, because their names come again at the end, and not with their sizes.
-//! 2. If a payload cannot be read, the connection closes before that end. So no program takes a part for the whole.
-//! 3. Each file is one whole version. A file that is deleted before its turn is left out.
+//! 1. Memory grows with the number of files, because the central directory repeats their names, but not with their sizes.
+//! 2. If a payload cannot be read, the connection closes before the central directory. So no program mistakes a
+//!    truncated archive for a complete one.
+//! 3. Each file is one complete version. A file that is deleted before it is reached is left out.
 
 use std::cell::RefCell;
 use std::future::ready;

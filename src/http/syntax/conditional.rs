@@ -1,13 +1,11 @@
-//! Preconditions (RFC 9110 section 13). The status 412 says that one does not hold: the blob is not what the client
-//! expects.
+//! Parses the precondition headers and entity tags of the native API (RFC 9110 section 13).
 //!
-//! 1. An entity tag is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. Every other tag is valid, but matches nothing.
-//! 2. `If-Match` and `If-Range` compare strongly, so a weak tag never matches; `If-None-Match` compares weakly.
-//! 3. If tags cannot be read, a write gets 400. A read gets 412 for `If-Match`, and ignores `If-None-Match`. A date
-//!    that cannot be read is ignored.
+//! 1. An entity tag is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. Any other tag is valid, but matches nothing.
+//! 2. `If-Match` and `If-Range` use strong comparison, so a weak tag never matches. `If-None-Match` uses weak comparison.
+//! 3. A write with malformed tags gets 400. For a read, malformed tags match nothing. A malformed date is ignored.
 //!
-//! The message history decides a write with a precondition (compare-and-swap in the core), so no other conditional write
-//! can come in between, at any node.
+//! A write with a precondition is a compare-and-swap that the voters decide by consensus, so no other conditional write
+//! at any node can come between the check and the write.
 
 use std::time::SystemTime;
 

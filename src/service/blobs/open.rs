@@ -1,11 +1,10 @@
-//! Opening payloads: those that are here, and those that must come from other nodes.
+//! Opens a payload that is stored here, or that must be fetched from another node.
 //!
-//! 1. If a payload is not here, it is fetched. A large one is passed on while it arrives, verified group by group. A
-//!    reader waits at most [`FIRST_BYTE`]; the search for a holder continues after that.
-//! 2. A record may come from a peer that lies. If the payload does not have the size that the record says, it is not
-//!    served.
-//! 3. If there is no room for a payload, it is passed on without being kept ([`Blobs::pass_on`]).
-//! 4. The first read of a payload since the start verifies it. A damaged payload counts as missing.
+//! 1. A missing payload is fetched. A large one is streamed to the reader while it arrives, and each block is verified
+//!    first. A reader waits at most [`FIRST_BYTE`]; the search for a holder continues after that.
+//! 2. A record may come from a dishonest peer. A payload whose size differs from its record is not served.
+//! 3. If there is no space for a payload, it is relayed without being stored ([`Blobs::pass_on`]).
+//! 4. The first read of a payload after a start verifies it. A damaged payload counts as missing.
 
 use std::ops::Range;
 use std::time::Duration;

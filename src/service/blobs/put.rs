@@ -1,14 +1,13 @@
-//! Receiving payloads, and the writes that publish them.
+//! The upload path: receives payloads, and publishes them.
 //!
-//! Every upload takes these steps. `check_size` and `admit` check its size, the room on the disk and in the network,
-//! and the number of uploads. `receive` puts the bytes into the store. The API compares them with the client's digest.
+//! `check_size` and `admit` check the size, the free space on the disk and in the network, and the number of running
+//! uploads (admission control). `receive` writes the bytes to the store. The API compares them with the client's digest.
 //! `publish` writes the record and waits until it is durable here, and on as many nodes as the client asked for.
 //!
-//! 1. A payload is published only when all of it is here, durable or queued for the disk. An upload that ends earlier
-//!    leaves nothing behind.
-//! 2. After that it is published whatever happens to the client: if the connection resets, the answer is lost, not the
-//!    write.
-//! 3. An upload that is too large, or finds no room on the disk or in the network, is refused as soon as this is known.
+//! 1. A payload is published only when all of it is here, durable or queued for the disk. An aborted upload leaves
+//!    nothing behind.
+//! 2. From then on it is published even if the client disconnects: only the response is lost.
+//! 3. An upload that is too large, or for which there is no space, is refused as soon as this is known.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Conditions of writes, the writes that bring no bytes, and reading a write at other nodes.
+//! Write conditions, deletes and restores, and waiting until other nodes have a write.
 
 use std::time::Duration;
 
