@@ -1,9 +1,9 @@
 //! The registry on disk: `DIR/registry.redb`.
 //!
-//! 1. A member is on disk before the bootstrap node answers it. If the disk fails, the bootstrap node goes on from
-//!    memory and is not ready.
-//! 2. The folder belongs to one cluster and has a format that this release knows. Any other folder is refused and left
-//!    untouched.
+//! 1. A member is on disk before the bootstrap node responds to it. If the disk fails, the bootstrap node continues
+//!    from memory and reports that it is not ready.
+//! 2. The folder must belong to this cluster and have a format that this release supports. Any other folder is refused
+//!    and left untouched.
 
 use std::path::Path;
 use std::{fmt, fs, io};
@@ -27,19 +27,19 @@ const CACHE_BYTES: usize = 4 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The folder cannot be made.
-    #[error("cannot create the folder: {0}; name another one")]
+    #[error("cannot create the folder: {0}; choose another one")]
     Folder(io::Error),
     /// Another process has it open.
-    #[error("another bootstrap node uses this folder; stop it or name another folder")]
+    #[error("another bootstrap node uses this folder; stop it or choose another folder")]
     Locked,
     /// A later release wrote it, in this format.
     #[error("the registry has format {0}, this release reads format {FORMAT}; use the newer release or another folder")]
     NewerFormat(String),
     /// It belongs to this other cluster.
-    #[error("the registry belongs to the cluster {0:?}; start with --cluster {0:?} or name another folder")]
+    #[error("the registry belongs to the cluster {0:?}; start with --cluster {0:?} or choose another folder")]
     OtherCluster(String),
     /// It cannot be read.
-    #[error("the registry cannot be opened: {0}; restore the folder or name another one")]
+    #[error("the registry cannot be opened: {0}; restore the folder or choose another one")]
     Broken(BoxedError),
 }
 

@@ -26,8 +26,8 @@ impl PublicInvitation {
         let text = std::fs::read_to_string(file).map_err(|why| bad(&why))?;
         let word = text.split_whitespace().find(|word| word.starts_with(FORMAT));
         let invitation: Invitation =
-            word.and_then(|word| word.parse().ok()).ok_or_else(|| bad(&"the file has no invitation, or not all of it"))?;
-        let until = invitation.for_nodes_until().ok_or_else(|| bad(&"the file has the key of an owner, or an invitation for one"))?;
+            word.and_then(|word| word.parse().ok()).ok_or_else(|| bad(&"the file does not contain a complete invitation"))?;
+        let until = invitation.for_nodes_until().ok_or_else(|| bad(&"the file contains an owner's key, or an invitation for an owner"))?;
         Ok(Self { invitation: Box::new(invitation), until })
     }
 
@@ -36,7 +36,7 @@ impl PublicInvitation {
         if Clock::new().now().wall < self.until {
             return Ok(format!("{}\n", self.invitation));
         }
-        let detail = format!("The public invitation ended at {}. The operator must give --open a new one.", rfc3339(self.until));
+        let detail = format!("The public invitation expired at {}. The operator must pass a new one to --open.", rfc3339(self.until));
         Err(Problem::new(StatusCode::GONE, "invitation-ended", detail))
     }
 
@@ -46,7 +46,7 @@ impl PublicInvitation {
             return Ok(Join { may_found: false, ..join });
         }
         // A node logs the first 200 characters.
-        let detail = "This network needs its public invitation: start the node once with --join and the text at /invitation of this \
+        let detail = "This network requires its public invitation: start the node once with --join and the text at /invitation of this \
                       bootstrap node, or with a new data folder.";
         Err(Problem::new(StatusCode::FORBIDDEN, "not-admitted", detail))
     }

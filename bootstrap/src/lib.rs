@@ -56,22 +56,22 @@ const SWEEP: Duration = Duration::from_secs(1);
 const HINT: &str =
     "This is a bootstrap node: it only introduces nodes to each other. Upload to a node, or download from one; GET /network lists them.";
 
-/// The settings of a bootstrap node. Their texts are the help of the command line.
+/// The settings of a bootstrap node. The field comments are the command-line help.
 #[derive(Debug, Clone, Args)]
 pub struct Config {
-    /// Address to listen on; port 0 takes a free one
+    /// Address to listen on; port 0 picks a free one
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7700")]
     pub listen: SocketAddr,
     /// Folder of the registry; created if it is missing
     #[arg(long, value_name = "DIR", default_value = "./gossip-cdn-data/bootstrap")]
     pub data: PathBuf,
-    /// Name of the cluster; nodes of another one are refused
+    /// Name of the cluster; nodes of other clusters are refused
     #[arg(long, value_name = "NAME", default_value = "gossip-cdn")]
     pub cluster: String,
     /// Host name that clients may use for it, besides IP addresses and localhost; may be repeated
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
-    /// File with an invitation to a closed network (see `gossip-cdn invite`): hand it to whoever asks, so that anybody
+    /// File with an invitation to a closed network (see `gossip-cdn invite`). The invitation is made public, so anyone
     /// can join with --bootstrap alone
     #[arg(long, value_name = "FILE", value_parser = PublicInvitation::read)]
     pub open: Option<PublicInvitation>,
@@ -88,7 +88,7 @@ impl Config {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The address cannot be bound.
-    #[error("--listen: {0}; name another address, or port 0 for any free one")]
+    #[error("--listen: {0}; choose another address, or port 0 for any free one")]
     Listen(io::Error),
     /// The registry in this folder cannot be opened.
     #[error("--data {dir}: {1}", dir = .0.display())]
@@ -138,7 +138,7 @@ impl Running {
 
 fn ended(result: Result<io::Result<()>, JoinError>) {
     if let Err(error) = result.map_err(io::Error::other).flatten() {
-        tracing::error!("the server ended: {error}");
+        tracing::error!("the server stopped: {error}");
     }
 }
 

@@ -76,7 +76,7 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
     tag = "network",
     request_body(content = Object, content_type = "application/json", description = "Envelope of a join, at most 64 KiB"),
     responses(
-        (status = 200, description = "Envelope of a list of at most 256 members, and whether the node is to found the message history", body = Object, content_type = "application/json"),
+        (status = 200, description = "Envelope of a list of at most 256 members, and whether the node should create the message history", body = Object, content_type = "application/json"),
         (status = 400, description = "Malformed", content_type = "application/problem+json"),
         (status = 403, description = "The network has a public invitation, and the node has no admission", content_type = "application/problem+json"),
         (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json"),
@@ -108,7 +108,7 @@ pub async fn join(request: HttpRequest, body: Payload, context: Data<Context>) -
     }
     answer.body.founder &= context.network.ready().is_ok();
     if answer.body.founder {
-        tracing::info!(%id, "this member founds the message history");
+        tracing::info!(%id, "this member creates the message history");
     }
     Ok(HttpResponse::Ok().json(answer))
 }
@@ -132,12 +132,13 @@ fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, netwo
     let malformed = |why: &dyn std::fmt::Display| Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("Not a valid join: {why}."));
     let head: EnvelopeHead = serde_json::from_slice(&body).map_err(|error| malformed(&error))?;
     if head.version != VERSION {
-        let detail = format!("This bootstrap node speaks version {VERSION} of the protocol, but the message has version {}.", head.version);
+        let detail = format!("This bootstrap node uses version {VERSION} of the protocol, but the message has version {}.", head.version);
         return Err(Problem::new(StatusCode::UPGRADE_REQUIRED, "version", detail).header("Upgrade", format_args!("gossip-cdn/{VERSION}")));
     }
     if head.cluster != cluster {
-        let detail =
-            format!("This bootstrap node is of cluster {cluster:?}; start the node with --cluster {cluster:?} or another --bootstrap.");
+        let detail = format!(
+            "This bootstrap node belongs to cluster {cluster:?}; start the node with --cluster {cluster:?} or another --bootstrap."
+        );
         return Err(Problem::new(StatusCode::CONFLICT, "cluster", detail));
     }
     let Envelope { sender, incarnation, body, .. } = serde_json::from_slice::<Envelope<Join>>(&body).map_err(|error| malformed(&error))?;
@@ -169,7 +170,7 @@ fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
 #[utoipa::path(tag = "network", responses(
     (status = 200, description = "The invitation", body = String, content_type = "text/plain"),
     (status = 204, description = "This bootstrap node has none"),
-    (status = 410, description = "It has ended", content_type = "application/problem+json")))]
+    (status = 410, description = "It has expired", content_type = "application/problem+json")))]
 #[get("/invitation")]
 pub async fn invitation(context: Data<Context>) -> Result<HttpResponse, Problem> {
     let Some(open) = &context.open else { return Ok(HttpResponse::NoContent().insert_header(("Cache-Control", "no-store")).finish()) };

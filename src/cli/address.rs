@@ -70,7 +70,7 @@ impl FromStr for BlobRef {
         // A link may end in the file's name.
         let (id, name) = id.split_once('/').unwrap_or((id, ""));
         if matches!(name, "holders" | "qr" | "versions") {
-            return Err(format!("this is the link of a blob's {name}; leave out /{name}"));
+            return Err(format!("this is the link of a blob's {name}; remove /{name}"));
         }
         let version = query.split('&').find_map(|pair| pair.strip_prefix("version="));
         let share: Vec<_> = query.split('&').filter(|pair| matches!(pair.split_once('='), Some(("until" | "by" | "sig", _)))).collect();
@@ -102,7 +102,9 @@ impl FromStr for BlobName {
         let (node, path) = link.split_at(link.match_indices('/').nth(2).map_or(link.len(), |(at, _)| at));
         match keys::split(path.split('?').next().unwrap_or_default()) {
             Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key { node: node.parse()?, path: path.to_owned() }),
-            Some(_) if path.ends_with('/') => Err("this is the link of a folder; with ?zip, curl or a browser gets all its files".into()),
+            Some(_) if path.ends_with('/') => {
+                Err("this is the link of a folder; add ?zip to download all its files with curl or a browser".into())
+            }
             Some(_) | None => text.parse().map(Self::Id),
         }
     }

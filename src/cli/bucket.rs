@@ -28,7 +28,7 @@ enum BucketCommand {
         /// The bucket, and a folder in it
         #[arg(value_name = "BUCKET[/FOLDER]")]
         folder: Option<KeyRef>,
-        /// List the files of all folders below it too
+        /// Also list the files in all subfolders
         #[arg(short, long, requires = "folder")]
         recursive: bool,
         /// Print the node's JSON, one page per line
@@ -37,9 +37,9 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Make a private bucket; prints its link
+    /// Create a private bucket; prints its link
     Make {
-        /// Its name: 3 to 63 small letters, digits, hyphens and dots
+        /// Bucket name: 3 to 63 lowercase letters, digits, hyphens and dots
         #[arg(value_parser = name)]
         bucket: String,
         #[command(flatten)]
@@ -56,9 +56,9 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Let everybody read and list a bucket; prints its link
+    /// Allow anyone to read and list a bucket; prints its link
     Public {
-        /// Its name
+        /// Bucket name
         #[arg(value_parser = name)]
         bucket: String,
         /// Make it private again
@@ -148,7 +148,7 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             let bucket = set_public(&connection.client(), &bucket, !off).await?;
             screen.line(&text_of(&bucket, "url"))?;
             if off && bucket["needs_token"] == false {
-                screen.note("clients need no token to read at this node, so everybody who reaches it can still read the bucket");
+                screen.note("this node allows reads without a token, so anyone who can reach it can still read the bucket");
             }
         }
     }

@@ -1,11 +1,11 @@
-//! HTTP to nodes.
+//! The command line's HTTP client.
 //!
-//! 1. Connecting and waiting for the head of an answer have timeouts. A body may take any time as a whole, but must not
-//!    stand still for longer than [`IDLE`].
-//! 2. A body that is cut short looks like one that ends. So its reader compares its length and its hash with what the
-//!    node announced.
-//! 3. Redirects are not followed: nodes send them only for folders, and an upload could not be repeated.
-//! 4. The token goes to the node named with `--node`, never to another host.
+//! 1. Connecting and waiting for response headers have timeouts. A body has no overall deadline, but must not stall for
+//!    longer than [`IDLE`].
+//! 2. A truncated body looks like a complete one, so the reader compares its length and hash with those that the node
+//!    announced.
+//! 3. Redirects are not followed: nodes send them only for folders, and an upload could not be replayed.
+//! 4. The token is sent only to the node given by `--node`, never to another host.
 
 use std::path::Path;
 use std::time::Duration;
@@ -100,7 +100,7 @@ impl Client {
         let client = self.at(node);
         let answer = client.answer(client.write(Method::HEAD, path).send()).await?;
         let Some(id) = answer.headers().get("blob").and_then(|id| id.to_str().ok()) else {
-            return Err(CommandError::of_status(answer.status(), format!("{node}{path} gives no file: {}", answer.status())));
+            return Err(CommandError::of_status(answer.status(), format!("{node}{path} did not return a file: {}", answer.status())));
         };
         format!("{node}/blobs/{id}?{}", path.split_once('?').map_or("", |(_, query)| query)).parse().map_err(CommandError::Failed)
     }
@@ -143,7 +143,7 @@ impl Client {
     pub(crate) fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CommandError> {
         serde_json::from_slice(body).map_err(|error| {
             let node = &self.node;
-            CommandError::Failed(format!("this version cannot read the answer of {node} ({error}); is it a Gossip CDN node?"))
+            CommandError::Failed(format!("this version cannot read the response of {node} ({error}); is it a Gossip CDN node?"))
         })
     }
 }
@@ -169,7 +169,7 @@ pub(crate) async fn collect(mut response: ClientResponse) -> Result<Bytes, Comma
     let mut body = BytesMut::new();
     while let Some(bytes) = chunk(&mut response).await? {
         if body.len() + bytes.len() > JSON_MAX {
-            return Err(CommandError::Failed(format!("the answer is longer than {JSON_MAX} bytes")));
+            return Err(CommandError::Failed(format!("the response is longer than {JSON_MAX} bytes")));
         }
         body.extend_from_slice(&bytes);
     }
@@ -181,7 +181,7 @@ pub(crate) async fn refusal(response: ClientResponse) -> CommandError {
     let status = response.status();
     if let Some(elsewhere) = response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
         let elsewhere = printable(&String::from_utf8_lossy(elsewhere.as_bytes()));
-        return CommandError::Failed(format!("the node is at another address, which --node must name: {elsewhere}"));
+        return CommandError::Failed(format!("the node is at another address; set --node to the address in {elsewhere}"));
     }
     let body = collect(response).await.unwrap_or_default();
     CommandError::of_status(status, explain(status, &body))

@@ -1,7 +1,7 @@
-//! `doctor`: what is wrong, and what to do about it.
+//! `doctor`: diagnoses a node and suggests fixes.
 //!
-//! 1. Every check that finds a fault names a remedy.
-//! 2. If something cannot be found out, the result is unknown, which is neither a fault nor fine.
+//! 1. Every check that finds a problem suggests a remedy.
+//! 2. A check that cannot get the information it needs reports unknown, which is neither a pass nor a failure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -154,8 +154,8 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
 /// Warns if tokens have crossed a network unencrypted.
 fn plain_tokens(status: &Value) -> Option<Finding> {
     let count = status["plain_tokens"].as_u64().filter(|count| *count > 0)?;
-    let remedy = "give the node a certificate or a proxy that has one, and let clients use https://";
-    Some(Finding::warning("tokens", format!("tokens came by plain HTTP, where others can read them (requests: {count})"), remedy))
+    let remedy = "give the node a certificate, or put it behind a TLS proxy, and have clients use https://";
+    Some(Finding::warning("tokens", format!("tokens were sent over plain HTTP, where others can read them (requests: {count})"), remedy))
 }
 
 /// Compares two clocks, both as time since 1970. A date in a header has whole seconds.
@@ -165,7 +165,7 @@ fn clocks(ours: Duration, theirs: Duration) -> Finding {
         true => "the clocks of the node and this machine agree".to_owned(),
         false => format!("the node's clock is {} s {} this machine's", apart.as_secs(), if theirs > ours { "ahead of" } else { "behind" }),
     };
-    let remedy = "synchronise both clocks, for instance by NTP: they decide which of two concurrent writes wins";
+    let remedy = "synchronise both clocks, for example with NTP: they decide which of two concurrent writes wins";
     if apart > CLOCK_FAIL {
         Finding::fault("clock", detail, remedy)
     } else if apart > CLOCK_WARN {
@@ -176,9 +176,9 @@ fn clocks(ours: Duration, theirs: Duration) -> Finding {
 }
 
 async fn ready(client: &Client) -> Finding {
-    let remedy = "look into the node's log: its store may still be opening, or its disk may have failed";
+    let remedy = "check the node's log: its store may still be opening, or its disk may have failed";
     match client.success(client.read("/readyz").send()).await {
-        Ok(_) => Finding::fine("ready", "the node serves"),
+        Ok(_) => Finding::fine("ready", "the node is ready"),
         Err(error) => Finding::fault("ready", error.to_string(), remedy),
     }
 }
@@ -209,7 +209,7 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
         (Some(missing), _) => Finding::fault(
             "payloads",
             format!("{missing} are damaged, and no other node has sent a good copy yet"),
-            "start a node that has a good copy, or upload the same bytes again; the node keeps asking for them",
+            "start a node that has a good copy, or upload the same bytes again; the node keeps requesting them",
         ),
         (None, _) => Finding::unknown("payloads", "the node does not report damage"),
     }
@@ -224,7 +224,7 @@ fn copies(placement: &Value) -> Finding {
         let remedy = "start the nodes that are down; others take over after `away` (see `gossip-cdn settings`), if they have room";
         Finding::warning("copies", format!("{detail}; {short} payloads have too few copies"), remedy)
     } else if placement["draining"] == true {
-        Finding::warning("copies", format!("{detail}; it is being drained"), "`gossip-cdn drain` tells when it may be switched off")
+        Finding::warning("copies", format!("{detail}; it is being drained"), "`gossip-cdn drain` reports when it can be shut down")
     } else if kept > space - space / 10 {
         Finding::warning("copies", format!("{detail}, so it is nearly full"), "delete blobs, raise --space, or add a node")
     } else if open > 0 || placement["sweeping"] == true {
@@ -237,9 +237,9 @@ fn copies(placement: &Value) -> Finding {
 fn object_store(shown: &Value) -> Option<Finding> {
     let [there, cached, unsent] = ["bytes", "cached_bytes", "unsent_bytes"].map(|name| bytes(shown[name].as_u64().unwrap_or(0)));
     let detail = format!("has {there}, of which {cached} are on the disk too; {unsent} wait to be sent");
-    let remedy = "the node's log says why; the node keeps trying, and takes uploads while its disk has room";
+    let remedy = "see the node's log for the reason; the node keeps retrying, and accepts uploads while its disk has room";
     Some(match shown["failing"].as_bool()? {
-        true => Finding::fault("payloads", format!("the object store fails; it {detail}"), remedy),
+        true => Finding::fault("payloads", format!("the object store is failing; it {detail}"), remedy),
         false => Finding::fine("payloads", format!("the object store {detail}")),
     })
 }
@@ -260,16 +260,16 @@ fn disk(status: Result<&Value, &CommandError>) -> Finding {
 }
 
 fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &CommandError>) -> Finding {
-    let remedy = "see `gossip-cdn members`; check that those nodes run and that others reach them at the addresses they advertise \
+    let remedy = "see `gossip-cdn members`; check that those nodes are running and reachable at the addresses they advertise \
                   (--advertise); use `gossip-cdn forget ID` for those that will not come back";
     let found = match found {
         Ok(found) => found,
         Err(error) => return Finding::fault("members", error.to_string(), remedy),
     };
     if let Some(why) = status.ok().and_then(|status| status["refused"].as_str()) {
-        let remedy = "what is written here reaches no other node. A closed network takes this one with a new invitation: start it with \
-                      --join; if it was expelled, with an empty folder, too";
-        return Finding::fault("members", format!("other nodes do not listen to this one: {why}"), remedy);
+        let remedy = "writes to this node reach no other node. To rejoin a closed network, start it with --join and a new invitation; if \
+                      it was expelled, also use an empty folder";
+        return Finding::fault("members", format!("other nodes refuse this one: {why}"), remedy);
     }
     let count = |state: &str| entries(found, "members").filter(|member| member["state"] == state).count();
     let detail = format!("{} alive, {} suspect, {} dead, {} left", count("alive"), count("suspect"), count("dead"), count("left"));
@@ -277,9 +277,9 @@ fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &Command
     let overbooked: Vec<&str> = overbooked.filter_map(|member| member["id"].as_str()).collect();
     if !overbooked.is_empty() {
         let detail = format!("{detail}: an invitation was used more often than it allows, by {}", overbooked.join(", "));
-        Finding::warning("members", detail, "if you do not know one of them, put it out with `gossip-cdn expel ID`")
+        Finding::warning("members", detail, "if you do not recognise one of them, remove it with `gossip-cdn expel ID`")
     } else if let Some(address) = shared_address(found) {
-        let remedy = "give each node an address of its own with --advertise: others reach only one of them there";
+        let remedy = "give each node its own address with --advertise: only one of them is reachable at a shared address";
         Finding::warning("members", format!("{detail}: several nodes advertise {address}"), remedy)
     } else if count("suspect") + count("dead") > 0 {
         Finding::warning("members", detail, remedy)
@@ -310,14 +310,14 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
     };
     let detail = format!("{delivered} delivered, {pending} pending");
     if epoch["history"].is_null() {
-        let remedy = "messages wait until the node joins a history. A new network has one after some seconds; if it does not, start one \
+        let remedy = "messages wait until the node joins a history. A new network creates one within seconds; if it does not, start one \
                       node with --found";
         return Finding::warning("messages", format!("{detail}: the node belongs to no message history"), remedy);
     }
     let forks: Vec<String> = entries(history, "forks").map(fork).collect();
     if !forks.is_empty() {
-        let remedy = "a node lies, or a voter's folder was put back without --restored. Do not rely on the order of messages from that \
-                      slot on; see \"When the history has forked\" in docs/running.md";
+        let remedy = "a node is dishonest, or a voter's folder was restored without --restored. Do not rely on the order of messages \
+                      from that slot on; see \"When the history has forked\" in docs/running.md";
         return Finding::fault("messages", format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
     }
     let votes = |member: &Value| entries(epoch, "voters").any(|voter| *voter == member["id"]);
@@ -329,7 +329,7 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
                       If their disks are lost, docs/running.md explains how to begin a new history";
         Finding::fault("messages", detail, remedy)
     } else if alive <= all / 2 {
-        Finding::unknown("messages", format!("{detail}, {suspect} suspect: ask again in half a minute"))
+        Finding::unknown("messages", format!("{detail}, {suspect} suspect: check again in half a minute"))
     } else if let Some(other) = entries(history, "apart").next().and_then(Value::as_str) {
         let remedy = "messages of one history do not reach the nodes of the other: join them with `gossip-cdn adopt-history ID` on the \
                       nodes of one";
@@ -337,7 +337,7 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
     } else if status["synchronised"] == false {
         Finding::unknown("messages", format!("{detail}; the node is fetching what it missed"))
     } else if alive < all && alive <= all / 2 + 1 {
-        let remedy = "start the voters that are down. `gossip-cdn forget ID` frees the seats of lost ones for other nodes";
+        let remedy = "start the voters that are down. `gossip-cdn forget ID` lets other nodes replace voters that are lost";
         Finding::warning("messages", format!("{detail}: if one more stops, no message is delivered"), remedy)
     } else {
         Finding::fine("messages", detail)
@@ -348,7 +348,7 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
 fn fork(fork: &Value) -> String {
     let slot = fork["slot"].as_u64().map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
     let ballot = fork["ballot"].as_u64().zip(fork["coordinator"].as_str());
-    let ballot = ballot.map(|(round, node)| format!(", which this node got in ballot {round} of node {node}")).unwrap_or_default();
+    let ballot = ballot.map(|(round, node)| format!(", which this node received in ballot {round} of node {node}")).unwrap_or_default();
     format!("node {} has other messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
 }
 
@@ -416,7 +416,8 @@ mod tests {
         let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
         let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
         let finding = history(Ok(&status), Ok(&json!({})));
-        let said = "node a has other messages in slot 7, which this node got in ballot 2 of node c; node b has other messages in a slot";
+        let said =
+            "node a has other messages in slot 7, which this node received in ballot 2 of node c; node b has other messages in a slot";
         assert!(finding.verdict == Verdict::Fault && finding.detail.ends_with(said), "{finding:?}");
     }
 

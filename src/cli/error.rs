@@ -35,7 +35,7 @@ pub(crate) enum CommandError {
     #[error("{0}")]
     Failed(String),
     /// The reader of our output has ended, as `| head` does. The command stops without an error.
-    #[error("the reader of the output is gone")]
+    #[error("the output pipe was closed")]
     ReaderGone,
 }
 
@@ -73,8 +73,8 @@ impl CommandError {
             && why.get_ref().is_some_and(|why| why.is::<rustls::Error>())
         {
             return Self::Unreachable(format!(
-                "there is no secure connection to {node}: {why}; if you trust it, add its authority to the certificates of this machine, or \
-                 name a file with them in SSL_CERT_FILE"
+                "there is no secure connection to {node}: {why}; if you trust it, add its certificate authority to this machine's trust \
+                 store, or set SSL_CERT_FILE to a file that contains it"
             ));
         }
         Self::Unreachable(format!("cannot reach {node}: {error}; is the node running? (--node URL or GOSSIP_CDN_NODE sets its address)"))

@@ -1,10 +1,11 @@
 //! `get`: downloads.
 //!
-//! 1. A file under the wanted name has the hash that the node's list of versions names. Until then it is `NAME.part`.
-//! 2. A part file is always a prefix of the blob, however many nodes sent it. So its length says where to continue.
+//! 1. A file gets its final name only once it matches the hash in the node's version list. Until then it is
+//!    `NAME.part`.
+//! 2. A part file is always a prefix of the blob, however many nodes sent it, so its length is the offset to resume at.
 //! 3. A failed download leaves the part file for the next attempt, and touches no other file. Only bytes that are known
 //!    to be wrong are removed.
-//! 4. If a stranger chose the file name, the download does not replace another file of that name.
+//! 4. If the file name comes from the uploader, the download never overwrites another file with that name.
 
 mod fetch;
 mod part;
@@ -38,7 +39,7 @@ pub struct GetArgs {
     /// Ids or links
     #[arg(required = true, value_name = "ID|LINK")]
     blobs: Vec<BlobName>,
-    /// File to write, or a folder for the blobs' own names (DIR/ makes it), or - for standard output (the default)
+    /// Output file, a folder in which blobs keep their names (DIR/ creates it), or - for standard output (the default)
     #[arg(short, long, value_name = "FILE|DIR")]
     output: Option<PathBuf>,
     /// Nodes to fetch ranges from in parallel, separated by commas
@@ -168,7 +169,7 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
         match done {
             Ok(()) => return Ok(()),
             Err(Break::Fault(error)) => return Err(error),
-            Err(Break::Changed) => screen.note(&format!("{} was replaced meanwhile; starting over", blob.id)),
+            Err(Break::Changed) => screen.note(&format!("{} was replaced during the download; starting over", blob.id)),
         }
     }
     Err(CommandError::Conflict(format!(
@@ -188,7 +189,7 @@ async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, Comman
             Err(error) => first_fault.get_or_insert(error),
         };
     }
-    Err(first_fault.unwrap_or_else(|| CommandError::Usage("--from names no node".into())))
+    Err(first_fault.unwrap_or_else(|| CommandError::Usage("--from lists no node".into())))
 }
 
 impl WantedBlob {
@@ -200,7 +201,7 @@ impl WantedBlob {
             return Err(CommandError::NotFound(format!("{} is deleted; `gossip-cdn versions {}` lists its versions", blob.id, blob.id)));
         }
         let (Some(size), Some(etag), Some(blake3)) = (entry.size, entry.etag, entry.blake3) else {
-            return Err(CommandError::Failed(format!("the node does not describe {}", blob.id)));
+            return Err(CommandError::Failed(format!("the node returned no description of {}", blob.id)));
         };
         Ok(Self {
             id: blob.id,
@@ -245,7 +246,7 @@ async fn through(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, output:
 /// Downloads to `target` through its part file.
 async fn into_file(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, target: &Path) -> Result<(), Break> {
     if holds(target, wanted)? {
-        screen.note(&format!("{} is complete already", target.display()));
+        screen.note(&format!("{} is already complete", target.display()));
         return Ok(());
     }
     loop {
@@ -272,9 +273,7 @@ async fn into_file(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, targe
         }
         part.remove()?;
         if resumed == 0 {
-            return Err(
-                CommandError::Failed(format!("the bytes of {} do not match their hash, so they were thrown away", wanted.id)).into()
-            );
+            return Err(CommandError::Failed(format!("the bytes of {} do not match their hash, so they were discarded", wanted.id)).into());
         }
         screen.note(&format!("the partial download of {} does not match the blob; starting over", target.display()));
     }

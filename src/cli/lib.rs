@@ -38,7 +38,7 @@ use screen::Screen;
 /// The exit code for wrong usage, including a configuration value out of range.
 pub const USAGE: i32 = 2;
 
-/// A command that asks a node for something.
+/// A command that sends requests to a node.
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
     /// Upload files, folders or standard input; prints one link per line
@@ -48,7 +48,7 @@ pub enum ClientCommand {
                      tar c src | gossip-cdn put - --name src.tar --copies 2"
     )]
     Put(put::PutArgs),
-    /// Download blobs, verified; a partial download is resumed
+    /// Download and verify blobs; a partial download is resumed
     #[command(
         alias = "download",
         after_help = "Example: gossip-cdn get http://127.0.0.1:7701/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8 -o photo.jpg\n         \
@@ -61,7 +61,7 @@ pub enum ClientCommand {
     /// Delete blobs, on every node
     #[command(alias = "delete", after_help = "Example: gossip-cdn rm 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Rm(list::RmArgs),
-    /// List, make and remove buckets, and make them public
+    /// List, create and remove buckets, and make them public
     #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
     /// List the live versions of a blob and say why the winner won
@@ -70,7 +70,7 @@ pub enum ClientCommand {
     /// List the nodes that hold a blob durably
     #[command(after_help = "Example: gossip-cdn holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Holders(list::BlobArgs),
-    /// Send a message to all nodes, which keep it in their history for ever; prints the message's id
+    /// Send a message to all nodes, which keep it in their history permanently; prints the message's id
     #[command(
         after_help = "Example: gossip-cdn say 'the release is out' --wait\n         gossip-cdn say - --ordered --type application/json < decision.json"
     )]
@@ -78,7 +78,7 @@ pub enum ClientCommand {
     /// Read the message history
     #[command(after_help = "Example: gossip-cdn history --follow")]
     History(messages::HistoryArgs),
-    /// Move a node from its message history to another one that it met
+    /// Move a node from its message history to another one that it has discovered
     #[command(after_help = "Example: gossip-cdn adopt-history 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     AdoptHistory(messages::AdoptArgs),
     /// Show the status of a node
@@ -93,13 +93,13 @@ pub enum ClientCommand {
     /// Invite nodes or another owner to a closed network; prints the command to run there
     #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d\n         gossip-cdn invite --owner ada")]
     Invite(owners::InviteArgs),
-    /// Expel nodes or a guest from a closed network, for good
+    /// Permanently expel nodes or a guest from a closed network
     #[command(after_help = "Example: gossip-cdn expel 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Expel(owners::ExpelArgs),
-    /// Back up the key with which you invite and expel
+    /// Back up the owner key, which is needed to invite and expel
     #[command(after_help = "Example: gossip-cdn key backup > owner.key")]
     Key(owners::KeyArgs),
-    /// Make a token for a client of your closed network, and print it
+    /// Create and print a token for a client of your closed network
     #[command(after_help = "Example: gossip-cdn token --may read,write --for 30d --bytes 10G --name laptop")]
     Token(tokens::TokenArgs),
     /// List the tokens of your nodes
@@ -108,28 +108,28 @@ pub enum ClientCommand {
     /// Revoke tokens, on all your nodes
     #[command(after_help = "Example: gossip-cdn revoke 5f0a9fa17c1c8d6e")]
     Revoke(tokens::RevokeArgs),
-    /// Print a link that opens a blob without a token, for some time
+    /// Print a temporary link that opens a blob without a token
     #[command(after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 7d")]
     Share(tokens::ShareArgs),
-    /// Make a node read and check every payload it has, and fetch damaged ones again
+    /// Verify every payload on a node, and fetch damaged ones again
     #[command(after_help = "Example: gossip-cdn scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
-    /// Show or change how many nodes keep each blob, and when they take over from one that is gone
+    /// Show or change how many nodes keep each blob, and when an absent node's copies are replaced
     #[command(after_help = "Example: gossip-cdn settings copies=2 away=30m")]
     Settings(placement::SettingsArgs),
-    /// Make a node hand its copies to the others, and wait until it may be switched off
+    /// Move a node's copies to the other nodes, and wait until it can be shut down
     #[command(after_help = "Example: gossip-cdn drain --node http://127.0.0.1:7702")]
     Drain(placement::DrainArgs),
-    /// Find out what is wrong with a node, with a remedy for each fault
+    /// Diagnose a node, and suggest a fix for each problem
     #[command(after_help = "Example: gossip-cdn doctor --node http://127.0.0.1:7702")]
     Doctor(doctor::DoctorArgs),
 }
 
-/// The node to ask.
+/// The node to connect to.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection")]
 struct Connection {
-    /// Base URL of the node to ask
+    /// Base URL of the node to connect to
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE", default_value = "http://127.0.0.1:7701")]
     node: NodeUrl,
     /// Token for that node: one that `gossip-cdn token` printed, or the content of its admin-token or --write-token file

@@ -22,13 +22,13 @@ pub struct LsArgs {
     /// Order of the list [default: newest; with --name: name]
     #[arg(long, value_parser = ["newest", "name", "id"])]
     order: Option<String>,
-    /// Only blobs with a word in their file name that begins with this
+    /// Only blobs whose file name has a word with this prefix
     #[arg(long, value_name = "WORD")]
     name: Option<String>,
-    /// List deleted blobs instead, the newest first
+    /// List deleted blobs instead, newest first
     #[arg(long, conflicts_with_all = ["name", "order"])]
     deleted: bool,
-    /// Most blobs to list; a node gives a thousand at a time
+    /// Maximum number of blobs to list; a node returns up to 1000 per page
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     /// Continue after this cursor, from the note below a list or the `next` of --json
@@ -47,7 +47,7 @@ pub struct LsArgs {
 /// Arguments of `rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
-    /// Ids, or links (only the id in them counts: the node named with --node deletes the blob, and all others follow)
+    /// Ids or links (only a link's id is used: the node given by --node deletes the blob, and the deletion replicates)
     #[arg(required = true, value_name = "ID|LINK")]
     blobs: Vec<BlobName>,
     #[command(flatten)]
@@ -77,7 +77,7 @@ struct BlobPage {
 pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
     let LsArgs { order, name, deleted, limit, mut after, all, json, connection } = arguments;
     if name.is_some() && order.as_ref().is_some_and(|order| order != "name") {
-        return Err(CommandError::Usage("--name lists in the order of names: leave --order out".into()));
+        return Err(CommandError::Usage("--name always sorts by name: omit --order".into()));
     }
     let client = connection.client();
     let order = order.unwrap_or_else(|| if name.is_some() { "name" } else { "newest" }.into());

@@ -33,8 +33,8 @@ pub struct SayArgs {
     /// The message; - reads it from standard input
     #[arg(value_name = "TEXT")]
     text: String,
-    /// Give it a number that is the same on every node, and wait until it has it; otherwise it only follows the messages
-    /// that its node had seen
+    /// Assign a sequence number that is the same on every node, and wait for it; otherwise the message is only ordered
+    /// after those that its node had seen
     #[arg(long)]
     ordered: bool,
     /// Wait until it is delivered, for at most this many seconds; an ordered message is always waited for
@@ -72,7 +72,7 @@ pub struct HistoryArgs {
 /// Arguments of `adopt-history`.
 #[derive(Debug, Args)]
 pub struct AdoptArgs {
-    /// Id of the history to join, from the `apart` of `status`
+    /// Id of the history to join, from the `apart` field of `status`
     #[arg(value_name = "ID")]
     history: Uuid,
     #[command(flatten)]

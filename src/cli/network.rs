@@ -48,7 +48,7 @@ pub struct StatusArgs {
 /// Arguments of `members`.
 #[derive(Debug, Args)]
 pub struct MembersArgs {
-    /// Ask again each second, until interrupted
+    /// Refresh every second, until interrupted
     #[arg(long)]
     watch: bool,
     /// Print the node's JSON; with --watch, one line per second

@@ -21,7 +21,7 @@ pub struct InviteArgs {
     /// How many nodes may join with this invitation
     #[arg(long, alias = "uses", value_name = "N", default_value_t = 1, conflicts_with = "owner")]
     nodes: u32,
-    /// How long it can be used, such as 90m, 24h or 30d
+    /// How long the invitation is valid, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "24h")]
     span: Span,
     /// Invite another person as a guest. A guest reads all blobs, cannot change yours, and invites its own nodes
@@ -53,7 +53,7 @@ pub struct KeyArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeyCommand {
-    /// Print the one line to keep: a node that starts with --join and this line has the key
+    /// Print the key as one line; a node that is started with --join and this line has the key
     Backup(Connection),
 }
 
@@ -75,7 +75,7 @@ impl FromStr for Expelled {
 }
 
 fn name(text: &str) -> Result<String, String> {
-    let rule = || format!("a name has up to {MAX_NAME} small letters, digits and hyphens, a letter first, and is not founder");
+    let rule = || format!("a name has up to {MAX_NAME} lowercase letters, digits and hyphens, starts with a letter, and is not founder");
     is_name(text).then(|| text.to_owned()).ok_or_else(rule)
 }
 
@@ -88,8 +88,8 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let answer = post(&connection.admin().await, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
     screen.note(&format!(
-        "Run this on {place} before {}, with --listen and --data. A node that has joined stays a member until you expel it. Anybody \
-         with the text can join: send it where nobody else reads it.",
+        "Run this on {place} before {}, with --listen and --data. A node that has joined stays a member until you expel it. Anyone who \
+         has this text can join, so send it over a private channel.",
         text_of(&answer, "until")
     ));
     Ok(Tally::default())
@@ -102,8 +102,8 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
             Expelled::Node(id) => (
                 format!("/members/{id}/expel"),
                 format!(
-                    "{id} is expelled. Its invitation, the tokens and links that it made, and all key pairs of its owner have ended. It \
-                     keeps its copies of blobs, and perhaps the --write-token or its owner's key."
+                    "{id} is expelled. Its invitation, the tokens and links that it created, and all key pairs of its owner are revoked. \
+                     It keeps its copies of blobs, and possibly the --write-token or its owner's key."
                 ),
             ),
             Expelled::Guest(name) => {
@@ -128,8 +128,8 @@ pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
     let KeyCommand::Backup(connection) = arguments.command;
     screen.line(&text_of(&post(&connection.admin().await, "/key/backup").await?, "key"))?;
     screen.note(
-        "Keep this line secret, away from this machine. It never ends. A node that starts with `--join FILE` and this line in the file \
-         can invite and expel as you do. The line names the present members, so make it anew when they change.",
+        "Keep this line secret, and store it away from this machine. It never expires. A node started with `--join FILE`, with this line \
+         in the file, can invite and expel as you do. The backup lists the current members. Make a new one when they change.",
     );
     Ok(Tally::default())
 }

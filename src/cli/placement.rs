@@ -1,4 +1,4 @@
-//! `settings` and `drain`: how many copies a network keeps, and how a node hands its own over.
+//! `settings` and `drain`: setting a network's replication factor, and moving all copies off a node.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ const TOLD_EVERY: u32 = 10;
 /// Arguments of `settings`.
 #[derive(Debug, Args)]
 pub struct SettingsArgs {
-    /// copies=N or copies=all: how many nodes keep each blob. away=TIME: when others take over from a node that is gone
+    /// copies=N or copies=all: how many nodes keep each blob. away=TIME: when an absent node's copies are replaced
     #[arg(value_name = "NAME=VALUE", value_parser = setting)]
     changes: Vec<(&'static str, Option<String>)>,
-    /// Print the node's JSON, which also tells what each node gives
+    /// Print the node's JSON, which also shows the space that each node offers
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -34,7 +34,7 @@ pub struct SettingsArgs {
 /// Arguments of `drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// End the draining: the node takes uploads and keeps copies again
+    /// Cancel the drain: the node accepts uploads and keeps copies again
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
@@ -46,7 +46,7 @@ fn setting(text: &str) -> Result<(&'static str, Option<String>), String> {
     match text.split_once('=') {
         Some(("copies", value)) => Ok(("copies", Some(value.parse::<CopyCount>().map_err(|bad| bad.to_string())?.to_string()))),
         Some(("away", value)) => Ok(("away", Some(value.parse::<Span>()?.0.as_secs().to_string()))),
-        _ => Err("write copies=3, copies=all or away=1h".into()),
+        _ => Err("expected copies=3, copies=all or away=1h".into()),
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: Drain
     let (mut asked, mut told) = (0, number(&shown, "kept"));
     while number(&shown, "kept") > 0 {
         if let Some(why) = obstacle(&shown) {
-            return Err(CommandError::Failed(format!("the drain cannot end: {why}")));
+            return Err(CommandError::Failed(format!("the drain cannot finish: {why}")));
         }
         asked += 1;
         if asked % TOLD_EVERY == 0 {
@@ -86,21 +86,21 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: Drain
         tokio::time::sleep(ASK).await;
         shown = client.json("/-/placement").await?;
     }
-    screen.line(&format!("{} keeps nothing any more, and may be switched off", client.node))?;
+    screen.line(&format!("{} holds no more copies, and can be shut down", client.node))?;
     Ok(Tally::default())
 }
 
 /// Why a drain cannot end without an operator.
 fn obstacle(shown: &Value) -> Option<String> {
     let Some(copies) = text_of(shown, "copies").parse::<u64>().ok().filter(|_| shown["draining"] == true) else {
-        return Some("it was undone, or the network has copies=all now".into());
+        return Some("it was cancelled, or the network now has copies=all".into());
     };
     let most = number(shown, "copies_elsewhere");
     let fewer = if most > 0 { format!(", or run `gossip-cdn settings copies={most}`") } else { String::new() };
     (most < copies).then(|| {
         format!(
-            "the other nodes can keep only {most} of {copies} copies. Add a node{fewer}. This node takes no uploads until \
-             `gossip-cdn drain --undo`"
+            "the other nodes can keep only {most} of {copies} copies. Add a node{fewer}. This node accepts no uploads until `gossip-cdn \
+             drain --undo`"
         )
     })
 }

@@ -1,10 +1,9 @@
 //! `put`: uploads.
 //!
-//! 1. No file is in memory as a whole: an upload in progress takes a megabyte, and there are at most [`AT_ONCE`] of
-//!    them.
-//! 2. Links appear in the order in which the files were given, each as soon as all before it are done.
-//! 3. The bytes are hashed on their way out, and the hash is compared with the node's.
-//! 4. A blob has a file name, but no folder. On a terminal and in the JSON, the path stands next to the link. In a
+//! 1. Files are streamed: an upload in progress uses a megabyte of memory, and at most [`AT_ONCE`] run concurrently.
+//! 2. Links are printed in the order in which the files were given, each as soon as all earlier ones are done.
+//! 3. The bytes are hashed while they are sent, and the hash is compared with the node's.
+//! 4. A blob has a file name, but no folder. On a terminal and in JSON, the path is printed next to the link. In a
 //!    pipe, a line has only the link.
 //!
 //! With `--to`, files go into a bucket and keep their folders: see [`folder`].
@@ -52,29 +51,29 @@ const COPIES_TIMEOUT: u64 = 30;
 /// Arguments of `put`.
 #[derive(Debug, Args)]
 pub struct PutArgs {
-    /// Files and folders (folders with all files in them, except hidden ones), or - for standard input
+    /// Files, folders (uploaded recursively, except hidden files), or - for standard input
     ///
-    /// A blob's file name is the last part of its path, without folders. On a terminal the path follows each link, and
-    /// --json has it as "path"; in a pipe a line is only a link
+    /// A blob's file name is the last component of its path. On a terminal the path is printed after each link, and
+    /// --json has it as "path"; in a pipe, each line is only a link
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Upload into this folder of a bucket, and print one link. Files keep their paths below the folders that you name,
     /// and only changed files are sent
     #[arg(long, value_name = "BUCKET[/FOLDER]", conflicts_with = "json")]
     to: Option<KeyRef>,
-    /// Let everybody read and list that whole bucket
+    /// Allow anyone to read and list the whole bucket
     #[arg(long, requires = "to")]
     public: bool,
     /// Nodes that must hold each blob durably before it counts as done
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     copies: Option<u64>,
-    /// Seconds to wait for the copies; the blob is stored and spreads in any case
+    /// Seconds to wait for the copies; the blob is stored and replicated in any case
     #[arg(long, value_name = "SECONDS", requires = "copies")]
     timeout: Option<u64>,
     /// File name to give the blob instead of the path's own
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Upload hidden files and folders too: those in a folder whose names begin with a dot, such as .env and .git
+    /// Also upload hidden files and folders, whose names begin with a dot, such as .env and .git
     #[arg(long)]
     hidden: bool,
     /// Print one JSON description per line instead of links
@@ -110,7 +109,7 @@ impl Stored {
     /// The fault to report if fewer nodes have it than were asked for.
     fn lacks_copies(&self, order: &UploadOrder) -> Option<CommandError> {
         let (copies, wanted) = self.copies.zip(order.copies).filter(|(copies, wanted)| copies < wanted)?;
-        Some(CommandError::Failed(format!("{} is on {copies} of {wanted} nodes so far, and spreading", printable(&self.url))))
+        Some(CommandError::Failed(format!("{} is on {copies} of {wanted} nodes so far, and is still replicating", printable(&self.url))))
     }
 }
 
@@ -136,7 +135,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         return Err(CommandError::Usage("--name works with exactly one file".into()));
     }
     if paths.iter().filter(|path| is_standard_input(path)).count() > 1 {
-        return Err(CommandError::Usage("standard input (-) can be uploaded once only".into()));
+        return Err(CommandError::Usage("standard input (-) can be uploaded only once".into()));
     }
     for path in paths.iter().filter(|path| !is_standard_input(path)) {
         std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
@@ -150,8 +149,8 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         // Links are not followed: they may lead out of the folder, or in circles.
         let is_special = !kind.is_file() && !kind.is_dir();
         if is_special && !is_hidden {
-            let what = if kind.is_symlink() { "a symbolic link" } else { "no regular file" };
-            screen.note(&format!("left out {}, which is {what}", printable(&entry.path().to_string_lossy())));
+            let what = if kind.is_symlink() { "a symbolic link" } else { "not a regular file" };
+            screen.note(&format!("skipped {}, which is {what}", printable(&entry.path().to_string_lossy())));
         }
         !is_hidden && !is_special
     };
@@ -164,7 +163,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         }
     };
     if hidden_ones.get() > 0 {
-        screen.note(&format!("left out hidden files and folders: {}; --hidden uploads them too", hidden_ones.get()));
+        screen.note(&format!("skipped hidden files and folders: {}; --hidden uploads them too", hidden_ones.get()));
     }
     Ok(tally)
 }
@@ -327,7 +326,7 @@ async fn send(
 fn of_upload(node: &NodeUrl, sent: u64, error: &SendRequestError) -> CommandError {
     if sent > 0 && matches!(error, SendRequestError::Send(_) | SendRequestError::Response(_)) {
         return CommandError::Failed(format!(
-            "{node} ended the upload ({error}): the file may be larger than its --max-blob, its disk may be full, or --token may be \
+            "{node} aborted the upload ({error}): the file may be larger than its --max-blob, its disk may be full, or --token may be \
              missing; see `gossip-cdn doctor` and the node's log"
         ));
     }
@@ -374,7 +373,7 @@ async fn finish(
     let stored: Stored = client.parse(&body)?;
     if reading.await.ok() != Some(stored.blake3) {
         return Err(CommandError::Failed(format!(
-            "the node stored other bytes than were sent, at {}: delete that blob and try again",
+            "the bytes stored at {} differ from those that were sent: delete that blob and try again",
             stored.url
         )));
     }

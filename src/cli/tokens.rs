@@ -17,19 +17,19 @@ use gossip_cdn_schema::time::Span;
 /// Arguments of `token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// Rights, separated by commas: read, write (upload and replace), delete, admin (all of them, members and tokens)
+    /// Permissions, comma-separated: read, write (upload and replace), delete, admin (all of these, members and tokens)
     #[arg(long, value_name = "RIGHTS", default_value = "read,write")]
     may: Rights,
-    /// How long it holds, such as 90m, 24h or 365d
+    /// How long the token is valid, such as 90m, 24h or 365d
     #[arg(long = "for", value_name = "TIME", default_value = "30d")]
     span: Span,
-    /// How much it may upload in all, such as 10G [default: no limit]
+    /// Total upload quota, such as 10G [default: no limit]
     #[arg(long, value_name = "SIZE")]
     bytes: Option<Size>,
-    /// A name by which you find it in `gossip-cdn tokens`
+    /// Name to show in `gossip-cdn tokens`
     #[arg(long)]
     name: Option<String>,
-    /// Print an access key and a secret instead; they work as user and password of HTTP Basic
+    /// Print an access key and a secret instead; they also work as user and password for HTTP Basic authentication
     #[arg(long)]
     s3: bool,
     /// Print the node's JSON
@@ -65,7 +65,7 @@ pub struct ShareArgs {
     /// Id or link
     #[arg(value_name = "ID|LINK")]
     blob: BlobName,
-    /// How long the link opens, such as 90m, 24h or 30d
+    /// How long the link is valid, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "7d")]
     span: Span,
     #[command(flatten)]
@@ -86,13 +86,13 @@ pub(crate) async fn issue(screen: &Screen, arguments: TokenArgs) -> Outcome {
     let (printed, usage) = match s3 {
         true => (
             format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"),
-            "Give the pair to an S3 client, or use it as in `curl -u KEY:SECRET`. It ends if you expel one of your nodes.",
+            "Give the pair to an S3 client, or use it as in `curl -u KEY:SECRET`. It is revoked if you expel one of your nodes.",
         ),
-        false => (secret, "Give it to the page, to --token or GOSSIP_CDN_TOKEN, or send it as `Authorization: Bearer`."),
+        false => (secret, "Enter it in the web UI, pass it in --token or GOSSIP_CDN_TOKEN, or send it as `Authorization: Bearer`."),
     };
     screen.line(&if json { answer.to_string() } else { printed })?;
     screen.note(&format!(
-        "It has the rights {may} at all your nodes until {until}, and is shown only now. {usage} To end it: gossip-cdn revoke {id}"
+        "It has the rights {may} on all your nodes until {until}, and is shown only once. {usage} To revoke it: gossip-cdn revoke {id}"
     ));
     Ok(Tally::default())
 }
@@ -119,9 +119,9 @@ pub(crate) async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {
     let blob = client.resolve(&blob).await?;
     let answer = post(&client, &format!("/shares?blob={}&seconds={}", blob.id, span.0.as_secs())).await?;
     screen.line(&text_of(&answer, "url"))?;
-    screen.note(&format!("The link opens without a token at all your nodes until {}.", text_of(&answer, "until")));
+    screen.note(&format!("The link opens without a token on all your nodes until {}.", text_of(&answer, "until")));
     if answer["private"] == false {
-        screen.note("Without its query, the link also opens after that. Start your nodes with --private to prevent this.");
+        screen.note("Without its query string, the link still works after that. Start your nodes with --private to prevent this.");
     }
     Ok(Tally::default())
 }

@@ -1,10 +1,10 @@
-//! A certificate for clients that the node gets and renews by itself: ACME (RFC 8555), with the challenge TLS-ALPN-01
-//! (RFC 8737) at the node's own port.
+//! Obtains and renews the node's TLS certificate for clients, using ACME (RFC 8555) with the TLS-ALPN-01 challenge (RFC
+//! 8737) on the node's own port.
 //!
-//! 1. The node never waits for the authority. Plain clients and other nodes are served without a certificate.
-//! 2. The certificate and the account's key are kept in the data folder, so a restart asks the authority nothing.
-//! 3. A certificate is renewed after two thirds of its life. It stays in use until there is a new one.
-//! 4. Each failure is one line in the log, and the pauses between attempts grow.
+//! 1. The node never blocks on the certificate authority. Plain HTTP clients and other nodes need no certificate.
+//! 2. The certificate and the account key are stored in the data folder, so a restart does not contact the authority.
+//! 3. A certificate is renewed after two thirds of its lifetime. It stays in use until there is a new one.
+//! 4. Each failure logs one line, and retries back off.
 
 mod calls;
 mod issued;
@@ -51,17 +51,19 @@ pub struct AcmeSettings {
 /// Why an attempt brought no certificate.
 #[derive(Debug, thiserror::Error)]
 enum AcmeError {
-    #[error("{0}; check --tls-name and --acme-directory, and that this machine reaches and trusts the authority")]
+    #[error("{0}; check --tls-name and --acme-directory, and that this machine trusts and can reach the certificate authority")]
     Authority(#[from] instant_acme::Error),
-    #[error("the authority could not confirm the name ({0}); port 443 of that name must lead to this node, with no proxy that ends TLS")]
+    #[error(
+        "the authority could not confirm the name ({0}); port 443 of that name must reach this node, with no proxy that terminates TLS"
+    )]
     Unconfirmed(String),
-    #[error("the authority does not offer the challenge TLS-ALPN-01; name another one with --acme-directory")]
+    #[error("the authority does not offer the challenge TLS-ALPN-01; choose another authority with --acme-directory")]
     NoChallenge,
     #[error("{path}: {1}; check the disk, and remove the file if it is damaged", path = .0.display())]
     File(PathBuf, io::Error),
     #[error("a certificate cannot be used: {0}")]
     Unusable(io::Error),
-    #[error("the new certificate is due for renewal already; check the clock of this machine")]
+    #[error("the new certificate is already due for renewal; check the clock of this machine")]
     Clock,
 }
 
@@ -104,7 +106,7 @@ impl Renewer {
         match fs::read(renewer.file()).and_then(|pem| Issued::read(&pem)) {
             Ok(issued) => renewer.show(issued),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(file = %renewer.file().display(), "the node replaces a certificate that it cannot use: {error}"),
+            Err(error) => tracing::warn!(file = %renewer.file().display(), "replacing an unusable certificate: {error}"),
         }
         (renewer, Renewed(renewed))
     }
@@ -117,7 +119,7 @@ impl Renewer {
             while !self.until_due().is_zero() {
                 sleep(self.until_due().min(LONGEST_PAUSE)).await;
             }
-            tracing::info!(name, directory, "asking for a certificate");
+            tracing::info!(name, directory, "requesting a certificate");
             let renewed = self.renew().await;
             let valid_until = self.issued.as_ref().map(|issued| rfc3339(issued.until));
             if let Err(fault) = renewed {
@@ -196,7 +198,7 @@ impl Renewer {
         {
             return Err(AcmeError::Unconfirmed(problem.to_string()));
         }
-        Err(AcmeError::Unconfirmed(polled.map_or_else(|error| error.to_string(), |_| "it gives no reason".to_owned())))
+        Err(AcmeError::Unconfirmed(polled.map_or_else(|error| error.to_string(), |_| "no reason given".to_owned())))
     }
 }
 

@@ -191,7 +191,7 @@ impl NodeConfig {
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
             return Err(ConfigError(
-                "--lan would find every node of the local network with the default cluster name: set --cluster, or leave --lan out".into(),
+                "--lan would find every node on the local network that has the default cluster name: set --cluster, or omit --lan".into(),
             ));
         }
         let max_blob = flags.max_blob.or(file.max_blob).unwrap_or(MAX_BLOB);
@@ -215,7 +215,7 @@ impl NodeConfig {
             certificate: match (flags.tls_cert.or(file.tls_cert), flags.tls_key.or(file.tls_key)) {
                 (Some(certificate), Some(key)) => Some((certificate, key)),
                 (None, None) => None,
-                _ => return Err(ConfigError("--tls-cert and --tls-key belong together: give both, or neither".into())),
+                _ => return Err(ConfigError("--tls-cert and --tls-key must be used together: give both, or neither".into())),
             },
             acme: acme_settings(flags.tls_name.or(file.tls_name), flags.acme_directory.or(file.acme_directory))?,
             cluster: cluster.unwrap_or_else(|| CLUSTER.into()),
@@ -250,7 +250,7 @@ impl NodeConfig {
                 rate: within("--scrub-rate", scrub_rate, SCRUB_RATE_LEAST, Size(u64::MAX))?.0,
             },
             cache_bytes: usize::try_from(cache.0)
-                .map_err(|_| ConfigError("--cache is more than this machine can address: give less".into()))?,
+                .map_err(|_| ConfigError("--cache is more than this machine can address: use a smaller value".into()))?,
             workers: workers.map(|workers| within("--workers", workers, 1, WORKERS_MOST)).transpose()?,
             log_format: flags.log_format.or(file.log_format).unwrap_or_default(),
             log: flags.log.or(file.log).unwrap_or_else(|| "info".into()),
@@ -266,7 +266,7 @@ impl NodeConfig {
     /// Checks what a range alone cannot express.
     fn check(&self) -> Result<(), ConfigError> {
         if self.data.as_ref().is_some_and(|data| data.as_os_str().is_empty()) {
-            return Err(ConfigError("--data is empty: name a folder".into()));
+            return Err(ConfigError("--data is empty: specify a folder".into()));
         }
         check_names(&self.cluster, &self.hosts)?;
         hosts::check(self)?;
@@ -277,17 +277,17 @@ impl NodeConfig {
             return Err(ConfigError(format!("--zone must be a name of 1 to {MAX_ZONE} bytes: choose another")));
         }
         if self.certificate.is_some() && self.acme.is_some() {
-            return Err(ConfigError("--tls-name gets a certificate, and --tls-cert names one: leave one of them out".into()));
+            return Err(ConfigError("--tls-name obtains a certificate, and --tls-cert provides one: use only one of them".into()));
         }
         if self.closed && self.join.is_some() {
-            return Err(ConfigError("--closed founds a network, and --join joins one: leave one of them out".into()));
+            return Err(ConfigError("--closed creates a network, and --join joins one: use only one of them".into()));
         }
         for (flag, url) in
             self.bootstrap.iter().map(|url| ("--bootstrap", url)).chain(self.advertise.iter().map(|url| ("--advertise", url)))
         {
             if !url.starts_with("http://") || !is_base_url(url) {
                 return Err(ConfigError(format!(
-                    "{flag} {url:?} is not the address of a node: write a base URL of at most {MAX_ADDRESS} bytes such as http://10.0.0.7:7701"
+                    "{flag} {url:?} is not the address of a node: use a base URL of up to {MAX_ADDRESS} bytes such as http://10.0.0.7:7701"
                 )));
             }
         }
@@ -295,7 +295,7 @@ impl NodeConfig {
         for (flag, url) in pages.chain(self.public_url.iter().map(|url| ("--public-url", url))) {
             if !is_base_url(url) {
                 return Err(ConfigError(format!(
-                    "{flag} {url:?} is not an origin: write scheme, host and port, and no path, such as https://example.org"
+                    "{flag} {url:?} is not an origin: use scheme, host and port without a path, such as https://example.org"
                 )));
             }
         }
@@ -310,8 +310,8 @@ impl NodeConfig {
             (false, is_guarded) if closed && (is_guarded || self.audience != Audience::Everybody) => None,
             (false, false) => Some("anybody who reaches this address can write and delete: set --write-token, or listen on 127.0.0.1"),
             (false, true) => Some(
-                "clients need a credential to write, but every node that reaches this address can join and write: found a closed network, or \
-                 let only your own nodes reach it",
+                "clients need a credential to write, but every node that reaches this address can join and write: create a closed \
+                 network, or let only your own nodes reach it",
             ),
         }
     }
@@ -346,7 +346,7 @@ pub struct BootstrapConfig {
     /// Format of the log on standard error
     #[arg(long, value_name = "FORMAT", default_value = "pretty")]
     pub log_format: LogFormat,
-    /// Filter of the log, such as info, or info,gossip_cdn_bootstrap=debug
+    /// Log filter, such as info, or info,gossip_cdn_bootstrap=debug
     #[arg(long, value_name = "FILTER", default_value = DEFAULT_FILTER)]
     pub log: String,
 }
@@ -365,14 +365,14 @@ fn key_pair(key: Option<String>, secret: Option<String>) -> Result<Option<(Strin
         [Some(_), Some(secret)] if secret == NO_SECRET => Ok(None),
         [Some(key), Some(secret)] => Ok(Some((key, Secret(secret)))),
         _ => Err(ConfigError(
-            "--s3-key (AWS_ACCESS_KEY_ID) and --s3-secret (AWS_SECRET_ACCESS_KEY) belong together: give both, or neither".into(),
+            "--s3-key (AWS_ACCESS_KEY_ID) and --s3-secret (AWS_SECRET_ACCESS_KEY) must be used together: give both, or neither".into(),
         )),
     }
 }
 
 fn audience(private: bool, open_clients: bool) -> Result<Audience, ConfigError> {
     match (private, open_clients) {
-        (true, true) => Err(ConfigError("--private and --open-clients contradict each other: leave one of them out".into())),
+        (true, true) => Err(ConfigError("--private and --open-clients contradict each other: use only one of them".into())),
         (true, false) => Ok(Audience::Private),
         (false, true) => Ok(Audience::Everybody),
         (false, false) => Ok(Audience::Links),
@@ -388,7 +388,7 @@ fn bootstraps(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs)
     let in_file = (file.bootstrap.as_slice(), file.no_bootstrap);
     for (urls, none) in [layer(true), layer(false), in_file] {
         match (urls.is_empty(), none) {
-            (false, true) => return Err(ConfigError("--bootstrap and --no-bootstrap contradict each other: leave one of them out".into())),
+            (false, true) => return Err(ConfigError("--bootstrap and --no-bootstrap contradict each other: use only one of them".into())),
             (false, false) => return Ok(Some(urls.iter().map(|url| base(url)).collect())),
             (true, true) => return Ok(Some(Vec::new())),
             (true, false) => {}
@@ -415,11 +415,11 @@ fn acme_settings(name: Option<String>, directory: Option<String>) -> Result<Opti
         return directory.map_or(Ok(None), |_| Err(ConfigError("--acme-directory needs --tls-name: give both, or neither".into())));
     };
     if DnsName::try_from(name.as_str()).is_err() {
-        return Err(ConfigError(format!("--tls-name {name:?} is not the name of a host: write one such as cdn.example.org")));
+        return Err(ConfigError(format!("--tls-name {name:?} is not a host name: use one such as cdn.example.org")));
     }
     let directory = directory.unwrap_or_else(|| acme::DIRECTORY.into());
     if !directory.parse::<awc::http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
-        return Err(ConfigError(format!("--acme-directory {directory:?} is not an https:// URL: write one such as {}", acme::DIRECTORY)));
+        return Err(ConfigError(format!("--acme-directory {directory:?} is not an https:// URL: use one such as {}", acme::DIRECTORY)));
     }
     Ok(Some(AcmeSettings { name: name.trim_end_matches('.').to_ascii_lowercase(), directory }))
 }
@@ -430,7 +430,7 @@ fn check_names(cluster: &str, hosts: &[String]) -> Result<(), ConfigError> {
         return Err(ConfigError(format!("--cluster must be a name of 1 to {CLUSTER_MOST} bytes on one line: choose another")));
     }
     match hosts.iter().find(|host| !is_base_url(&format!("http://{host}"))) {
-        Some(host) => Err(ConfigError(format!("--host {host:?} is not the name of a host: write one such as cdn.example.org"))),
+        Some(host) => Err(ConfigError(format!("--host {host:?} is not a host name: use one such as cdn.example.org"))),
         None => Ok(()),
     }
 }
@@ -449,7 +449,7 @@ fn within<T: PartialOrd + Copy + fmt::Display>(flag: &str, value: T, least: T, m
     if (least..=most).contains(&value) {
         return Ok(value);
     }
-    Err(ConfigError(format!("{flag} is {value} but must lie between {least} and {most}: change it")))
+    Err(ConfigError(format!("{flag} is {value} but must be between {least} and {most}: change it")))
 }
 
 /// Reads the token from a file of one line. It is not a flag, because other users can read the arguments of a process.

@@ -80,7 +80,7 @@ pub enum StartError {
     #[error("--data: {0}")]
     Unreadable(StoreFault),
     /// Heartbeats cannot use the local network.
-    #[error("--lan {0}: {1}; name another group or broadcast address, choose another interface with --listen, or leave --lan out")]
+    #[error("--lan {0}: {1}; choose another group or broadcast address, choose another interface with --listen, or omit --lan")]
     Lan(SocketAddrV4, std::io::Error),
     /// The configuration cannot work.
     #[error("{0}")]
@@ -184,7 +184,7 @@ impl RunningNode {
             _ = &mut self.ended => None,
             ended = &mut self.writer.ended => ended.ok().and_then(Result::err),
         };
-        fault.unwrap_or_else(|| StoreFault("the driver or the store's writer has ended".to_owned()))
+        fault.unwrap_or_else(|| StoreFault("the driver or the store's writer has stopped".to_owned()))
     }
 
     /// Stops the node: connections, commits, farewells, the store, in this order.
@@ -203,7 +203,7 @@ impl RunningNode {
         self.store.close();
         let joined = spawn_blocking(move || self.writer.thread.join());
         if !matches!(joined.await, Ok(Ok(()))) {
-            tracing::error!("the store's writer did not end cleanly");
+            tracing::error!("the store's writer did not stop cleanly");
         }
         for arbiter in self.arbiters {
             arbiter.stop();
@@ -366,7 +366,7 @@ fn spawn_writer(run: impl FnOnce() -> Result<(), StoreFault> + Send + 'static, v
         let vital = vital;
         let result = run();
         if let Err(fault) = &result {
-            tracing::error!("the store's writer has ended: {fault}");
+            tracing::error!("the store's writer has stopped: {fault}");
         }
         drop(vital);
         // The receiver may be gone, because the node is stopping.
@@ -504,8 +504,8 @@ async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String
     let others: Vec<String> = known.chain(config.lan.map(|lan| lan.to_string())).collect();
     if others.is_empty() {
         return Err(StartError::Config(format!(
-            "--listen {listening} means every address of this machine, and neither a bootstrap node nor --lan shows which one other \
-             nodes reach: set it with --advertise"
+            "--listen {listening} means every address of this machine, and without a bootstrap node or --lan the node cannot tell which \
+             one other nodes can reach: set it with --advertise"
         )));
     }
     let mut is_told = false;
@@ -515,12 +515,12 @@ async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String
         let found = spawn_blocking(move || asked.iter().find_map(|authority| towards(authority, listening.is_ipv4()))).await;
         if let Some(ip) = found.map_err(std::io::Error::other)? {
             let address = SocketAddr::new(ip, listening.port());
-            tracing::info!(%address, "listening on all addresses, advertising the one towards the bootstrap node or the local network");
+            tracing::info!(%address, "listening on all addresses, advertising the one that faces the bootstrap node or the local network");
             return Ok(format!("http://{address}"));
         }
         if !is_told {
             tracing::warn!(
-                "no route to {} yet, which shows the address that others reach; waiting for it (--advertise sets the address)",
+                "no route to {} yet, so the address to advertise is unknown; waiting for a route (--advertise sets the address)",
                 others.join(" or ")
             );
             is_told = true;

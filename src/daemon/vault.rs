@@ -28,7 +28,7 @@ pub(super) async fn attach(config: Option<&VaultConfig>, store: &Store, arbiter:
         return Ok(());
     }
     if store.usage().vault.is_some() {
-        return Err(StartError::Config("the data folder keeps its payloads in an object store: name it with --payloads".into()));
+        return Err(StartError::Config("the data folder keeps its payloads in an object store: specify it with --payloads".into()));
     }
     Ok(())
 }

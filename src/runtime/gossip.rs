@@ -323,7 +323,7 @@ async fn relay(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Resul
     }
     let end = match encoding.await {
         Ok(Ok(true)) => None,
-        Ok(Ok(false)) => Some(Err(io::Error::other("the payload was collected while it was sent"))),
+        Ok(Ok(false)) => Some(Err(io::Error::other("the payload was garbage-collected while it was being sent"))),
         Ok(Err(fault)) => Some(Err(fault)),
         Err(fault) => Some(Err(io::Error::other(fault))),
     };

@@ -184,8 +184,8 @@ async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: u
         let body = match answer.body().limit(most).await {
             Ok(body) => body,
             Err(_) if status != StatusCode::OK => Bytes::new(),
-            Err(PayloadError::Overflow) => return Err(CallFault::Malformed(format!("its answer has more than {most} bytes"))),
-            Err(fault) => return Err(CallFault::Malformed(format!("its answer was cut short: {fault}"))),
+            Err(PayloadError::Overflow) => return Err(CallFault::Malformed(format!("its response has more than {most} bytes"))),
+            Err(fault) => return Err(CallFault::Malformed(format!("its response was truncated: {fault}"))),
         };
         Ok(Answered { status, content_type, body })
     };

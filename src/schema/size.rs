@@ -22,7 +22,7 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is not a size: write a whole number with B, KiB, MiB, GiB, TiB or kB, MB, GB, TB, such as 64GiB");
+        let bad = || format!("{text:?} is not a size: use a whole number with B, KiB, MiB, GiB, TiB or kB, MB, GB, TB, such as 64GiB");
         let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at_checked(split).ok_or_else(bad)?;
         let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {

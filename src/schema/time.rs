@@ -16,7 +16,7 @@ impl FromStr for Span {
         if text == "0" {
             return Ok(Self(Duration::ZERO));
         }
-        let bad = |_| format!("{text:?} is not a duration: write a whole number with s, m, h or d, such as 30d, or 0");
+        let bad = |_| format!("{text:?} is not a duration: use a whole number with s, m, h or d, such as 30d, or 0");
         humantime::parse_duration(text).map(Self).map_err(bad)
     }
 }

@@ -54,7 +54,7 @@ impl Asset {
 }
 
 /// A file of the page.
-#[utoipa::path(tag = "node", params(("name" = String, Path, description = "A file that the page names")),
+#[utoipa::path(tag = "node", params(("name" = String, Path, description = "A static file of the web UI")),
     responses((status = 200, description = "The file", body = String), (status = 304, description = "The file has not changed"),
         (status = 404, description = "No such file", content_type = "application/problem+json")))]
 #[get("/-/assets/{name}")]

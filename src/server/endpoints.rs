@@ -62,7 +62,7 @@ fn methods(item: &PathItem) -> Vec<Method> {
 ///
 /// If the process cannot serve, the answer says why. No restart is needed: the process continues by itself when it can.
 #[utoipa::path(tag = "service", responses(
-    (status = 200, description = "The process runs: ok, or the reason why it cannot serve", body = String, content_type = "text/plain"),
+    (status = 200, description = "The process is running: ok, or the reason why it cannot serve", body = String, content_type = "text/plain"),
 ))]
 #[get("/healthz")]
 pub async fn healthz(ready: Data<Ready>) -> HttpResponse {

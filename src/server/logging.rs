@@ -1,7 +1,7 @@
-//! The log: on stderr, for people or for programs.
+//! Logging to standard error, as text or JSON.
 //!
-//! A thread of its own writes the lines, so that requests wait neither for a system call nor for each other. A process
-//! that is killed loses the lines that still wait.
+//! A dedicated thread writes the lines, so that requests wait neither for a system call nor for each other. A process
+//! that is killed loses the lines that are still queued.
 
 use std::io::{self, BufWriter, IsTerminal};
 
@@ -30,7 +30,7 @@ pub enum LogFormat {
 
 /// A filter of the log that cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("--log: {0}; write for example info, or info,gossip_cdn=debug")]
+#[error("--log: {0}; use for example info, or info,gossip_cdn=debug")]
 pub struct FilterError(#[from] ParseError);
 
 /// Starts the log of this process. Call it once. `filter` is a level, and levels of targets: `info`, or

@@ -70,7 +70,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
         let why = if kind == io::ErrorKind::AddrInUse {
             "another process listens there".to_owned()
         } else if kind == io::ErrorKind::PermissionDenied {
-            "this user is not allowed to".to_owned()
+            "permission denied".to_owned()
         } else if kind == io::ErrorKind::AddrNotAvailable {
             "this machine has no such address".to_owned()
         } else {

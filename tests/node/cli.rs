@@ -212,7 +212,7 @@ fn blobs_are_got_into_a_file_to_standard_output_and_several_into_a_folder() {
     let target = folder.path().join("copy.mp4");
     run(at(&node), &["get", &id, "-o", &text(&target)]).expect(0);
     assert!(std::fs::read(&target).unwrap() == bytes);
-    assert!(run(at(&node), &["get", &id, "-o", &text(&target)]).expect(0).said.contains("complete already"));
+    assert!(run(at(&node), &["get", &id, "-o", &text(&target)]).expect(0).said.contains("already complete"));
     assert!(run(at(&node), &["get", &id]).expect(0).out == bytes, "standard output is the default");
     assert!(run("http://127.0.0.1:1", &["get", &link, "-o", "-"]).expect(0).out == bytes, "a link names its node");
     run(at(&node), &["get", &id, "-o", "/dev/null"]).expect(0);

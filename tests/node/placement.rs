@@ -48,7 +48,7 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
     assert!(network.nodes[0].put("/b", b"b").problem(507).contains("drained"));
     assert!(answer_to_head(&network.nodes[0], 2 * MIB).starts_with("HTTP/1.1 507"));
     run(&network.nodes[0], &["settings", "copies=1"]);
-    assert!(run(&network.nodes[0], &["drain"]).contains("may be switched off"));
+    assert!(run(&network.nodes[0], &["drain"]).contains("can be shut down"));
     network.nodes[0].server.kill();
     assert!(blobs.iter().all(|(path, body)| network.nodes[1].get(path).body == *body));
 }

@@ -64,6 +64,6 @@ fn a_file_without_an_invitation_and_an_invitation_that_has_ended_are_refused() {
     let bootstrap = Server::start(&mut opened(folder.path(), &run(&founder, &["invite", "--for", "1s"]), "127.0.0.1:0"));
     eventually("it has ended", || send("GET", &format!("{}/invitation", bootstrap.url), &[], None).status == 410);
     let data = folder.path().join("node");
-    assert!(refusal(newcomer(&data, &bootstrap).args(["--log", "warn"])).contains("give --open a new one"));
+    assert!(refusal(newcomer(&data, &bootstrap).args(["--log", "warn"])).contains("pass a new one to --open"));
     assert!(!data.exists(), "the next start is a first one again");
 }

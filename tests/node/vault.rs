@@ -40,7 +40,7 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
     node.restart();
     assert!(node.get(&first).problem(503).contains("object store") && node.get(&second).body == small);
     let doctor = Command::new(node_binary()).args(["doctor", "--node", &node.server.url]).output().unwrap();
-    assert!(!doctor.status.success() && String::from_utf8(doctor.stdout).unwrap().contains("the object store fails"));
+    assert!(!doctor.status.success() && String::from_utf8(doctor.stdout).unwrap().contains("the object store is failing"));
 
     store.restart();
     await_sent(&node);
@@ -64,6 +64,6 @@ fn a_folder_and_its_prefix_belong_together() {
     assert!(node.server.terminate().success());
     assert!(refused(&folder.path().join("two"), start(&store, &["--payloads", PREFIX])).contains(node.id()));
     assert!(refused(&node.data, start(&store, &["--payloads", "s3://vault/two"])).contains("used before"));
-    assert!(refused(&node.data, start(&store, &[])).contains("name it with --payloads"));
+    assert!(refused(&node.data, start(&store, &[])).contains("specify it with --payloads"));
     assert!(refused(&node.data, start(&store, &["--payloads", "ftp://vault"])).contains("s3://BUCKET/PREFIX"));
 }

@@ -1,8 +1,8 @@
 //! `put --to`: uploads into a folder of a bucket.
 //!
-//! 1. A file's key is its path below the folder that the user named.
-//! 2. A file is sent unless its key has the same size and hash. Nothing is deleted.
-//! 3. The first fault ends the command. Running it again continues with what is missing.
+//! 1. A file's key is its path relative to the folder that the user gave.
+//! 2. A file is skipped if its key already has the same size and hash. Nothing is deleted.
+//! 3. The first error stops the command. Running it again uploads the remaining files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -38,7 +38,8 @@ impl FolderUpload<'_> {
         let mut bucket = bucket::make(client, name).await?;
         // Only an upload tells how many copies there are.
         let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
-        let present = present.inspect_err(|error| screen.note(&format!("all files are sent, because the node gives no list: {error}")));
+        let present =
+            present.inspect_err(|error| screen.note(&format!("sending all files, because the node returned no listing: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
         screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
         if self.publishes && bucket["public"] == false {
@@ -47,7 +48,7 @@ impl FolderUpload<'_> {
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
         screen.line(&(text_of(&bucket, "url") + &escaped(&key)))?;
         if bucket["needs_token"] == true {
-            screen.note(&format!("the bucket is private; `gossip-cdn bucket public {name}` lets everybody read all of it"));
+            screen.note(&format!("the bucket is private; `gossip-cdn bucket public {name}` lets anyone read all of it"));
         }
         Ok(Tally::default())
     }

@@ -15,7 +15,7 @@ pub struct DemoConfig {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     pub nodes: u16,
-    /// Port of the bootstrap node; the nodes take the next ones. 0 takes free ports
+    /// Port of the bootstrap node; the nodes use the following ports. 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 7700)]
     pub base_port: u16,
     /// Folder for all data; with the same folder, the demo continues where it stopped
@@ -24,7 +24,7 @@ pub struct DemoConfig {
     /// Format of the log on standard error
     #[arg(long, value_name = "FORMAT", default_value = "pretty")]
     pub log_format: LogFormat,
-    /// Filter of the log, such as info, or info,gossip_cdn=debug
+    /// Log filter, such as info, or info,gossip_cdn=debug
     #[arg(long, value_name = "FILTER", default_value = "warn")]
     pub log: String,
 }

@@ -20,48 +20,47 @@ use gossip_cdn_schema::time::Span;
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeArgs {
-    /// TOML file with any of these settings: a key has its flag's name, with _ for -
+    /// TOML file with any of these settings; keys are the flag names, with _ instead of -
     #[serde(skip)]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG")]
     pub(super) config: Option<PathBuf>,
-    /// Address and port to listen on; port 0 takes a free one [default: 127.0.0.1:7701]
+    /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701]
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen)]
     pub(super) listen: Option<SocketAddr>,
-    /// Data folder, made if it is not there [default: ./gossip-cdn-data/node-<port>]
+    /// Data folder; created if it is missing [default: ./gossip-cdn-data/node-<port>]
     #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA")]
     pub(super) data: Option<PathBuf>,
     /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_BOOTSTRAP", value_delimiter = ',')]
     pub(super) bootstrap: Vec<String>,
-    /// Found a closed network: only nodes that this one invites can join it (see `gossip-cdn invite`)
+    /// Create a closed network, which only invited nodes can join (see `gossip-cdn invite`)
     #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new())]
     pub(super) closed: bool,
     /// Join a closed network: the text that `gossip-cdn invite` prints, a file with it, or - for standard input.
     /// Needed at the first start
     #[arg(long, value_name = "INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true)]
     pub(super) join: Option<String>,
-    /// Use no bootstrap node; known members and introductions by hand (POST /members) still work
+    /// Use no bootstrap node; known members and manual introductions (POST /members) still work
     #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new())]
     pub(super) no_bootstrap: bool,
-    /// Base URL under which other nodes reach this one [default: from --listen]
+    /// Base URL at which other nodes reach this one [default: from --listen]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ADVERTISE")]
     pub(super) advertise: Option<String>,
-    /// Public base URL of this node, such as https://files.example.org of a proxy: links use it, and its page may
-    /// upload [default: the address that each client uses]
+    /// Public base URL of this node, such as a proxy's https://files.example.org. Links use it, and the web UI may
+    /// upload from it [default: the address that each client uses]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PUBLIC_URL")]
     pub(super) public_url: Option<String>,
-    /// Certificate for clients that speak https://, as PEM with those of its authorities; used again when it changes.
-    /// Needs --tls-key
+    /// Certificate chain for https:// clients, as PEM; reloaded when it changes. Requires --tls-key
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_CERT")]
     pub(super) tls_cert: Option<PathBuf>,
-    /// Key of that certificate, as PEM
+    /// Private key of that certificate, as PEM
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_KEY")]
     pub(super) tls_key: Option<PathBuf>,
-    /// Get a certificate for this host name and renew it; port 443 of the name must lead to this node. This accepts the
-    /// authority's terms of service
+    /// Obtain and renew a certificate for this host name; port 443 of the name must reach this node. This accepts the
+    /// certificate authority's terms of service
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME")]
     pub(super) tls_name: Option<String>,
-    /// ACME directory of the authority for --tls-name [default: that of Let's Encrypt]
+    /// ACME directory URL for --tls-name [default: Let's Encrypt]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ACME_DIRECTORY")]
     pub(super) acme_directory: Option<String>,
     /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
@@ -72,15 +71,15 @@ pub struct NodeArgs {
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LAN", num_args = 0..=1, default_missing_value = "true")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) lan: Option<LanSetting>,
-    /// Found a message history if the node belongs to none; for one node of a new network
+    /// Create a message history if the node belongs to none; use it on one node of a new network
     #[arg(long, env = "GOSSIP_CDN_FOUND", value_parser = BoolishValueParser::new())]
     pub(super) found: bool,
-    /// Most nodes that vote on messages, 1 to 7: more voters survive more failures, fewer send fewer messages; the same
-    /// on all nodes [default: 7]
+    /// Maximum number of nodes that vote on messages, 1 to 7: more voters survive more failures, fewer cause less
+    /// traffic. Use the same value on all nodes [default: 7]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_VOTERS")]
     pub(super) voters: Option<usize>,
     /// Host name that requests may use, besides IP addresses, localhost and the advertised name. With =BUCKET, the name
-    /// shows that bucket as a web site, and nothing else. May be given several times
+    /// serves only that bucket, as a website. May be given several times
     #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
     pub(super) host: Vec<String>,
     /// Origin of other web pages that may write here, such as https://example.org; may be given several times
@@ -93,26 +92,26 @@ pub struct NodeArgs {
     /// Access key with which clients may read, write and delete; writing then needs a credential. Use the same on all nodes
     #[arg(long, value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
     pub(super) s3_key: Option<String>,
-    /// Secret of that key. Prefer the variable or the file: other users of this machine can read flags
+    /// Secret of that key. Prefer the environment variable or the file: other users of this machine can see flags
     #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
     pub(super) s3_secret: Option<String>,
-    /// Bucket that the node makes when an S3 client first uses it
+    /// Bucket that the node creates when an S3 client first uses it
     #[arg(long, value_name = "NAME", env = "S3_BUCKET")]
     pub(super) s3_bucket: Option<String>,
-    /// In a closed network: blobs, too, need a token or a shared link. Set it on every node
+    /// In a closed network: also require a token or a shared link to read blobs. Set it on every node
     #[arg(long, env = "GOSSIP_CDN_PRIVATE", value_parser = BoolishValueParser::new())]
     pub(super) private: bool,
     /// In a closed network: anybody may list and read, and also write and delete unless there is a --write-token
     #[arg(long, env = "GOSSIP_CDN_OPEN_CLIENTS", value_parser = BoolishValueParser::new())]
     pub(super) open_clients: bool,
-    /// In a closed network: take tokens that come by plain HTTP from public addresses, where others can read them
+    /// In a closed network: accept tokens sent over plain HTTP from public addresses, where others can read them
     #[arg(long, env = "GOSSIP_CDN_PLAIN_TOKENS", value_parser = BoolishValueParser::new())]
     pub(super) plain_tokens: bool,
-    /// The data folder is a copy or came from a backup: keep the blobs, take a new key. For a single start
+    /// The data folder is a copy or was restored from a backup: keep the blobs, generate a new key. For one start only
     #[serde(skip)]
     #[arg(long)]
     pub(super) restored: bool,
-    /// Replace the key of this member of a closed network. It keeps its id, its vote and its blobs. For a single start
+    /// Replace the key of this member of a closed network. It keeps its id, its vote and its blobs. For one start only
     #[serde(skip)]
     #[arg(long, conflicts_with = "restored")]
     pub(super) new_key: bool,
@@ -120,13 +119,13 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_MAX_BLOB")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) max_blob: Option<Size>,
-    /// Most uploads at the same time [default: 256]
+    /// Maximum number of concurrent uploads [default: 256]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_MAX_UPLOADS")]
     pub(super) max_uploads: Option<usize>,
     /// Seconds that a client may stall in a download or an upload [default: 30]
     #[arg(long, value_name = "SECONDS", env = "GOSSIP_CDN_CLIENT_IDLE")]
     pub(super) client_idle: Option<u64>,
-    /// Bytes a second that an upload must bring on average, or the client counts as idle; 0 for no minimum [default:
+    /// Minimum average upload rate in bytes per second, below which a client counts as idle; 0 for no minimum [default:
     /// 240]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CLIENT_RATE")]
     #[serde(deserialize_with = "as_flag")]
@@ -136,7 +135,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RESERVE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) reserve: Option<Size>,
-    /// Most bytes of blobs on this node, its cache included; 0 drains it [default: the disk less the reserve]
+    /// Maximum bytes of blobs on this node, including its cache; 0 drains it [default: the disk less the reserve]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) space: Option<Size>,
@@ -144,15 +143,16 @@ pub struct NodeArgs {
     /// AWS_, GOOGLE_ or AZURE_ variables give endpoint and credentials
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS")]
     pub(super) payloads: Option<String>,
-    /// Nodes of one zone may fail together, so the copies of a blob go to different zones [default: a zone of its own]
+    /// Failure domain of this node; the copies of a blob go to different zones [default: a zone of its own]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) zone: Option<String>,
-    /// How many nodes keep each blob, or all, if this node founds a network; later see `gossip-cdn settings` [default: 3]
+    /// How many nodes keep each blob, or all, if this node creates a network; change it later with `gossip-cdn
+    /// settings` [default: 3]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_COPIES")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) copies: Option<CopyCount>,
-    /// Bytes a second with which the node takes copies over from others, on average; 0 for no limit [default: 64MiB]
+    /// Average rate limit for repair transfers to this node, in bytes per second; 0 for no limit [default: 64MiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_REPAIR_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) repair_rate: Option<Size>,
@@ -160,11 +160,11 @@ pub struct NodeArgs {
     #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_SCRUB_INTERVAL")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_interval: Option<Span>,
-    /// Most bytes that a scrub reads in a second [default: 16MiB]
+    /// Maximum read rate of a scrub, in bytes per second [default: 16MiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SCRUB_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_rate: Option<Size>,
-    /// Memory for the database's pages; files that are read often take half as much again [default: 64MiB]
+    /// Memory for the database's page cache; frequently read files use another 50 % of this [default: 64MiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CACHE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) cache: Option<Size>,
@@ -174,14 +174,14 @@ pub struct NodeArgs {
     /// Format of the log on standard error [default: pretty]
     #[arg(long, value_name = "FORMAT", env = "GOSSIP_CDN_LOG_FORMAT")]
     pub(super) log_format: Option<LogFormat>,
-    /// Filter of the log, such as warn, or info,gossip_cdn=debug [default: info]
+    /// Log filter, such as warn, or info,gossip_cdn=debug [default: info]
     #[arg(long, value_name = "FILTER", env = "GOSSIP_CDN_LOG")]
     pub(super) log: Option<String>,
 }
 
 /// Reads the configuration file.
 pub(super) fn read_file(path: &Path) -> Result<NodeArgs, ConfigError> {
-    let bad = |what: String| ConfigError(format!("--config {}: {what}; correct the file or leave the flag out", path.display()));
+    let bad = |what: String| ConfigError(format!("--config {}: {what}; correct the file or omit the flag", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
     toml::from_str(&text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
@@ -198,5 +198,5 @@ fn as_flag<'de, D: Deserializer<'de>, T: FromStr<Err: fmt::Display>>(deserialize
 }
 
 fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| "write address and port such as 127.0.0.1:7701, or 0.0.0.0:7701 for all addresses".into())
+    text.parse().map_err(|_| "expected an address and port such as 127.0.0.1:7701, or 0.0.0.0:7701 for all addresses".into())
 }

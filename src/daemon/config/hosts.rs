@@ -20,8 +20,10 @@ pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String,
         match value.split_once('=') {
             None => hosts.push(value),
             Some((_, bucket)) if !is_bucket_name(bucket) => return refuse(&BadObject::Bucket.to_string()),
-            Some((name, _)) if !is_base_url(&format!("http://{name}")) => return refuse("write NAME=BUCKET, such as www.example.org=site"),
-            Some((name, _)) if sites.contains_key(&normal(name)) => return refuse("this name has a bucket already"),
+            Some((name, _)) if !is_base_url(&format!("http://{name}")) => {
+                return refuse("expected NAME=BUCKET, such as www.example.org=site");
+            }
+            Some((name, _)) if sites.contains_key(&normal(name)) => return refuse("this name already has a bucket"),
             Some((name, bucket)) => drop(sites.insert(normal(name), bucket.to_owned())),
         }
     }

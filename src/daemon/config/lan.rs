@@ -16,8 +16,8 @@ impl FromStr for LanSetting {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        let bad =
-            "write a multicast group or a broadcast address with its port, such as 239.255.77.1:7799 or 192.168.1.255:7799, or nothing";
+        let bad = "expected a multicast group or a broadcast address with its port, such as 239.255.77.1:7799 or 192.168.1.255:7799, or no \
+             value";
         match text {
             "true" => Ok(Self(Some(GROUP))),
             "false" => Ok(Self(None)),

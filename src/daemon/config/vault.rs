@@ -40,7 +40,7 @@ pub struct VaultConfig {
 impl VaultConfig {
     pub(super) fn new(url: &str) -> Result<Self, ConfigError> {
         let malformed =
-            || ConfigError("--payloads: write s3://BUCKET/PREFIX, gs://... or az://..., and put the keys into the environment".into());
+            || ConfigError("--payloads: use s3://BUCKET/PREFIX, gs://... or az://..., and put the credentials in the environment".into());
         let (provider, place) = match url.split_once("://") {
             Some(("s3", place)) => (Provider::S3, place),
             Some(("gs", place)) => (Provider::Google, place),

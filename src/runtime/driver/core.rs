@@ -244,7 +244,7 @@ impl Core {
                 self.event_log.write(&event);
             }
             Output::Stop(fault) => {
-                tracing::debug!(%fault, "the core has ended");
+                tracing::debug!(%fault, "the core has stopped");
                 self.failed = true;
             }
             Output::IdentityTaken(conflict) => {

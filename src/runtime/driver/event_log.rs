@@ -32,7 +32,7 @@ impl EventLog {
         match self.count(event) {
             ..=MOST => log(event),
             count if count == MOST + 1 && !is_quiet => {
-                tracing::warn!("there are too many events like the last one; more of them are not logged for up to {} s", SPAN.as_secs())
+                tracing::warn!("too many events like the last one; suppressing them for up to {} s", SPAN.as_secs())
             }
             _ => {}
         }
@@ -67,12 +67,12 @@ fn log(event: &Event) {
         ),
         Event::HistoryForked(fork) => tracing::error!(
             member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
-            "the message history has forked: a member has other ordered messages than this node; `gossip-cdn doctor` says what to do"
+            "the message history has forked: a member's ordered messages differ from this node's; `gossip-cdn doctor` says what to do"
         ),
-        Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; calling it"),
+        Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; probing it"),
         Event::NotTaken(address, why) => tracing::warn!(address, "another node refuses this one: {why}"),
         Event::Expelled => {
-            tracing::error!("this node was expelled from its closed network: no other node listens to it, and its copies get no news");
+            tracing::error!("this node was expelled from its closed network: all other nodes refuse it, and its copies get no updates");
         }
         Event::AddressTaken(member, found) => tracing::warn!(%member, %found, "another node answers at the address of a member"),
     }

@@ -1,7 +1,7 @@
 //! Reopens a store that failed.
 //!
-//! 1. The first try comes at once. Repeated failures double the pause between tries, up to [`LONGEST`].
-//! 2. While the disk is too full, there are no tries.
+//! 1. The first attempt is immediate. Further attempts back off exponentially, up to [`LONGEST`].
+//! 2. No attempt is made while the disk is too full.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(super) async fn mend(store: Store, mut time_limit: Backoff) -> Backoff {
         }
         match store.reopen().await {
             Ok(()) => return time_limit,
-            Err(fault) => tracing::debug!(%fault, "the store does not open yet"),
+            Err(fault) => tracing::debug!(%fault, "the store cannot be reopened yet"),
         }
     }
 }

@@ -113,7 +113,7 @@ impl Persists {
         let result = match self.writing.front_mut()?.durable.try_recv() {
             Ok(result) => result,
             Err(TryRecvError::Empty) => return None,
-            Err(TryRecvError::Closed) => Err(StoreFault("the writer has ended".into())),
+            Err(TryRecvError::Closed) => Err(StoreFault("the writer has stopped".into())),
         };
         Some((self.writing.pop_front()?, result))
     }

@@ -25,7 +25,7 @@ impl Registrations {
         match answer {
             Ok(_) => tracing::info!(address, "the bootstrap node answers again"),
             Err(CallFault::Refused(why)) => tracing::warn!(address, "the bootstrap node refuses this node: {why}"),
-            Err(_) => tracing::warn!(address, "the bootstrap node does not answer; this node tries again, and goes on without it"),
+            Err(_) => tracing::warn!(address, "the bootstrap node does not answer; this node keeps retrying, and continues without it"),
         }
         true
     }

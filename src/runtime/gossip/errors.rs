@@ -31,23 +31,24 @@ pub(super) fn refused(refusal: &Refusal) -> Problem {
 
 /// The caller has not connected with a node's key.
 pub(super) fn no_node() -> Problem {
-    let detail = "Only other nodes may use this route. They connect by TLS with their own keys. Use the command line or the other routes.";
+    let detail =
+        "Only other nodes may use this route. They connect over TLS with their own keys. Use the command line or the other routes.";
     Problem::new(StatusCode::FORBIDDEN, "no-node", detail)
 }
 
 /// A peer's message whose media type is not JSON.
 pub(super) fn not_json() -> Problem {
-    Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "messages of peers are application/json")
+    Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "peer messages must be application/json")
 }
 
 /// A message of a peer of more than `most` bytes.
 pub(super) fn message_too_large(most: usize) -> Problem {
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", format!("messages of peers have at most {most} bytes"))
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", format!("peer messages are limited to {most} bytes"))
 }
 
 /// A peer sent something that is no message of the protocol.
 pub(super) fn no_message(fault: &dyn std::fmt::Display) -> Problem {
-    Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("not a message of the protocol: {fault}"))
+    Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("not a valid protocol message: {fault}"))
 }
 
 /// A peer asked for a payload that is not here.
@@ -57,18 +58,18 @@ pub(super) fn no_payload(hash: ContentHash) -> Problem {
 
 /// A peer asked for bytes that the payload does not have, because it believes a record with another size.
 pub(super) fn no_range(offset: u64, end: u64, size: u64) -> Problem {
-    let detail = format!("the range {offset} to {end} does not lie within the payload of {size} bytes");
+    let detail = format!("the range {offset} to {end} is not within the payload of {size} bytes");
     Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, "no-such-range", detail)
 }
 
 /// The body of a message came too slowly.
 pub(super) fn stalled() -> Problem {
-    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", "the message came too slowly")
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", "the message arrived too slowly")
 }
 
 /// This node is stopping, or its store fails.
 pub(super) fn unable(fault: &dyn std::fmt::Display) -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unable", "this node is stopping, or its storage fails")
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unable", "this node is stopping, or its storage is failing")
         .private(fault)
         .header("Retry-After", 5)
 }

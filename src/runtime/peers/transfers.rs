@@ -141,7 +141,7 @@ impl TransferWorker {
                     Some((fetch, _, done)) if !self.has_room(&fetch) => {
                         if said.is_none_or(|said: Instant| said.elapsed() > SAID) {
                             said = Some(Instant::now());
-                            tracing::warn!("no disk space for payloads of other nodes: they are fetched when there is some (--space, --reserve)");
+                            tracing::warn!("no disk space for payloads of other nodes: fetching resumes when there is room (--space, --reserve)");
                         }
                         drop(done.send(refused(&fetch)));
                     }
