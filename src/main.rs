@@ -1,6 +1,6 @@
 //! The `gossip-cdn` binary: parses the command line, and runs the daemon or a client command.
 //!
-//! Only this file ends the process. `docs/architecture.md` is the map of the code.
+//! Only this file exits the process. `docs/architecture.md` is the map of the code.
 
 use std::io::{self, Write};
 

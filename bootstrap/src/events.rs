@@ -1,5 +1,5 @@
-//! Changes in the network as server-sent events. They tell a live display that something changed; `/network` has the
-//! present state.
+//! Changes in the network, as server-sent events. They notify a live view that something changed; `/network` returns
+//! the current state.
 
 use std::collections::BTreeSet;
 

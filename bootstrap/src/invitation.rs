@@ -1,8 +1,8 @@
-//! A public invitation: the bootstrap node of a closed network hands it to whoever asks.
+//! A public invitation, which the bootstrap node of a closed network gives to anyone who requests it.
 //!
-//! 1. Such a bootstrap node registers only nodes that show an admission to that network. Others would find each other
-//!    here, and form a second network that looks like the first.
-//! 2. It names no founder of the message history, because the founder of the network has founded one.
+//! 1. Such a bootstrap node registers only nodes that present an admission to that network. Otherwise, other nodes
+//!    would discover each other here and form a second network that looks like the first.
+//! 2. It does not choose a node to create the message history, because the network's founder has already created one.
 
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::WallTime;

@@ -1,8 +1,8 @@
 //! The bootstrap node of Gossip CDN: the well-known process that remembers the network's members and introduces
 //! newcomers.
 //!
-//! Nodes need it only to find each other the first time. Members that know each other go on without it, and bring it up
-//! to date when it is back.
+//! Nodes need it only for initial peer discovery. Members that know each other keep working without it, and bring it up
+//! to date when it returns.
 //!
 //! | module | what |
 //! |---|---|

@@ -1,8 +1,8 @@
-//! The network that this process knows: the registry, its disk, and the feed of changes.
+//! The bootstrap node's view of the network: the registry, its persistence, and the change feed.
 //!
-//! 1. A member gets its answer after its change is durable. One commit covers the changes of all members that wait.
-//! 2. Rows are read from the registry when they are written, so an older row never replaces a newer one.
-//! 3. Introductions go on when the disk fails. The failure is logged once, and `/readyz` reports it.
+//! 1. A member gets its response once its change is durable. One group commit covers all waiting members.
+//! 2. Rows are read from the registry at the time they are written, so an older row never replaces a newer one.
+//! 3. Introductions continue when the disk fails. The failure is logged once, and `/readyz` reports it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,8 +1,8 @@
-//! The page that shows the network. The server sends a table, which is useful by itself. The modules that node and
-//! bootstrap node share replace it with the live map.
+//! The web page that shows the network. The server renders a table that works without JavaScript. The scripts shared
+//! with the node's web UI then replace it with the live map.
 //!
-//! 1. Everything that members report about themselves is escaped text. Only addresses become links, and they are
-//!    checked base URLs.
+//! 1. Everything that members report about themselves is escaped. Only addresses become links, and they are validated
+//!    as base URLs.
 //! 2. The page runs the embedded modules and nothing else ([`gossip_cdn_server::page`]).
 //! 3. The size of the page is bounded, however large the network is.
 

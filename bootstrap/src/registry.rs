@@ -1,21 +1,21 @@
-//! The members of the network, as a plain value: no disk, no clock, no lock.
+//! The registry of members, as a plain value without I/O, clock or locks.
 //!
-//! 1. A claim is what a member says of itself: alive or left. The registry itself may judge a member dead. It shows
-//!    that to people but never tells it to nodes: other nodes may still reach a member that cannot reach the bootstrap
-//!    node, and a false death would spread.
-//! 2. A claim is replaced by one of a higher incarnation, or by one of the same incarnation that says left. An older
-//!    claim, a claim that arrives after its member left, and a claim of the same incarnation from another address
-//!    change nothing. Their sender gets the claim that is held about it. If a data folder was copied, its two processes
-//!    with one key notice each other this way.
-//! 3. The registry never holds more than [`MAX_MEMBERS`]. When it is full, the member that is not alive and was silent
-//!    longest makes room. If all are alive, a newcomer is introduced but not remembered.
-//! 4. `unsaved` names exactly the members that must go to disk: after new claims, deaths and departures, but not after
-//!    renewals.
-//! 5. The registry names one member to found the message history: the first that may found it. If a member reports a
-//!    history before another is named, it takes that place. No other member is named after it, unless it is lost and no
-//!    member has reported a history.
-//! 6. Time is the monotonic clock of this process. After a restart each member has the full time again, even if the
-//!    wall clock jumped.
+//! 1. A claim is the state that a member reports for itself: alive or left. The registry may also mark a member dead.
+//!    It shows that to users but never reports it to nodes: other nodes may still reach a member that cannot reach the
+//!    bootstrap node, and the false positive would spread.
+//! 2. A claim is replaced by one with a higher incarnation, or by a `left` claim with the same incarnation. Older
+//!    claims, claims that arrive after the member left, and claims with the same incarnation from another address are
+//!    ignored, and their sender receives the stored claim. This is how two processes that share a key, because a data
+//!    folder was copied, detect each other.
+//! 3. The registry never holds more than [`MAX_MEMBERS`]. When it is full, it evicts the longest-silent member that is
+//!    not alive. If all are alive, a newcomer is introduced but not stored.
+//! 4. `unsaved` lists exactly the members that must be written to disk: after new claims, deaths and departures, but
+//!    not after renewals.
+//! 5. The registry chooses one member to create the message history: the first eligible one. If a member reports a
+//!    history before the choice is made, that member counts as chosen. The choice is repeated only if the chosen member
+//!    is lost and no member has reported a history.
+//! 6. Time is this process's monotonic clock. After a restart every member's timeout starts again, even if the wall
+//!    clock jumped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

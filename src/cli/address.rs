@@ -1,4 +1,4 @@
-//! How people name nodes and blobs on the command line.
+//! Parses node addresses and blob references given on the command line.
 
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs as _};

@@ -1,4 +1,4 @@
-//! `bucket`: lists, makes and removes buckets, and makes them public.
+//! `bucket`: lists, creates and removes buckets, and makes them public.
 
 use std::str::FromStr;
 

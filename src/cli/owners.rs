@@ -1,4 +1,4 @@
-//! `invite`, `expel`, `key`: what the key of an owner does in a closed network.
+//! `invite`, `expel`, `key`: the commands that use an owner's key in a closed network.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;

@@ -1,8 +1,8 @@
-//! What the commands write: results to standard output, everything else to standard error.
+//! Terminal output: results go to standard output, everything else to standard error.
 //!
 //! 1. Standard output carries only links, data and tables, so that it can be piped.
-//! 2. Bars appear only on a terminal, on standard error, and never garble a line of output.
-//! 3. Text from strangers (file names above all) never reaches a terminal with its control characters.
+//! 2. Progress bars appear only on a terminal, on standard error, and never garble a line of output.
+//! 3. Control characters in untrusted text, especially file names, never reach a terminal.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;

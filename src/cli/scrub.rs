@@ -1,4 +1,4 @@
-//! `scrub`: makes a node read and check every payload it has, and waits for the result.
+//! `scrub`: asks a node to verify all its payloads, and waits for the result.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `token`, `tokens`, `revoke`, `share`: what clients of a closed network may do.
+//! `token`, `tokens`, `revoke`, `share`: client credentials and shared links in a closed network.
 
 use awc::http::Method;
 use clap::Args;

@@ -1,10 +1,9 @@
-//! The settings of a node: flags, over `GOSSIP_CDN_*` environment variables, over a TOML file, over defaults.
+//! A node's configuration. In order of precedence: flags, `GOSSIP_CDN_*` environment variables, a TOML file, defaults.
 //!
-//! 1. Only this module and the command line's definition (by clap) read the environment.
-//! 2. An invalid value is refused before anything is opened or created: one sentence names the flag and the remedy, and
-//!    the process ends with exit code 2. An unknown key in the file is refused too.
-//! 3. A key of the file has the name of its flag, with `_` for `-`; a flag that may be given several times is a list
-//!    there.
+//! 1. Only this module and the clap definition of the command line read the environment.
+//! 2. An invalid value is rejected before anything is opened or created: a one-sentence error gives the flag and the
+//!    remedy, and the process exits with code 2. An unknown key in the file is also rejected.
+//! 3. Keys in the file are the flag names, with `_` instead of `-`. A repeatable flag is a list in the file.
 
 mod demo;
 mod flags;

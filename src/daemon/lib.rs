@@ -1,11 +1,11 @@
-//! Wiring and lifetime: builds a node, and stops its parts in the right order.
+//! Startup and shutdown: wires a node together, and stops its components in the right order.
 //!
-//! Besides the HTTP workers, this starts three threads: the store's writer, the driver of the core, and the courier,
-//! which transfers payloads. The writer and the log each start one more.
+//! Besides the HTTP workers, a node starts three threads: the store's writer, the driver of the core, and the transfer
+//! worker, which transfers payloads. The writer and the log each start one more.
 //!
-//! A stop takes these steps: event streams end; clients no longer wait for other nodes; the server accepts no new
-//! connections; requests in flight end; commits in flight end; the core tells other nodes that it leaves; the store
-//! closes.
+//! A graceful shutdown has these steps: event streams are closed; clients stop waiting for other nodes; the server
+//! stops accepting connections; requests in flight finish; commits in flight finish; the core tells other nodes that it
+//! is leaving; the store is closed.
 
 pub mod acme;
 pub mod config;

@@ -1,4 +1,4 @@
-//! How many files the process may have open. Each connection is one, and so is each payload that is being read.
+//! The process's limit on open files. Each connection uses a file descriptor, as does each payload being read.
 
 /// Raises the soft limit to the hard limit and returns it; `None` if it is unknown or unlimited.
 ///

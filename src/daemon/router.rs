@@ -1,4 +1,4 @@
-//! Which door a request takes: the site of a bucket, the S3 API, or the routes.
+//! Dispatches a request to a bucket's website, the S3 API, or the native API.
 
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};

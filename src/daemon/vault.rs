@@ -1,4 +1,4 @@
-//! Gives the store the object store that `--payloads` names.
+//! Attaches the object store given by `--payloads` to the store, as its remote tier.
 
 #[cfg(feature = "object-store")]
 mod client;

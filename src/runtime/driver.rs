@@ -1,18 +1,19 @@
-//! The driver runs the protocol core and performs its outputs.
+//! The driver is the event loop that runs the sans-I/O protocol core and executes its outputs.
 //!
 //! 1. One task runs the core, on its own thread; the rest of the node calls it through [`Handle`]. The same task polls
 //!    the futures of the core's outputs.
-//! 2. Persists go to the store's writer in the order in which the core requests them ([`persists`]).
-//! 3. A client may get its answer to an ordered message before the message is durable here, if other nodes have it
-//!    ([`Standing::Ordered`]). A reader of the history waits for all earlier persists ([`Handle::history`]), so it sees
-//!    at least what was acknowledged.
-//! 4. When the identity of a core ends, a core with another key replaces it as soon as that key is on disk. Calls that
-//!    arrive meanwhile wait for the new core.
-//! 5. When the store fails, the driver opens it again and builds a new core from it. Calls that wait get a fault, and
+//! 2. Persists (the core's disk writes) go to the store's writer in the order in which the core requests them
+//!    ([`persists`]).
+//! 3. An ordered message may be acknowledged before it is durable on this node, if other nodes have it
+//!    ([`Standing::Ordered`]). A read of the history waits for all earlier persists ([`Handle::history`]), so it sees
+//!    everything that was acknowledged.
+//! 4. When the node has to change its key, a new core replaces the old one as soon as the new key is on disk. Calls
+//!    that arrive in the meantime wait for the new core.
+//! 5. When the store fails, the driver reopens it and builds a new core from it. Pending calls get an error, and
 //!    persists that the old core had queued are dropped. The new core does not publish an upload whose bytes were
 //!    stored before the failure.
-//! 6. Payload transfers run elsewhere ([`crate::peers::Transfers`]), so that gigabytes never delay an answer to a
-//!    probe.
+//! 6. Payload transfers run on another thread ([`crate::peers::Transfers`]), so that bulk data never delays the
+//!    response to a probe.
 //!
 //! [`Standing::Ordered`]: gossip_cdn_protocol::io::Standing::Ordered
 

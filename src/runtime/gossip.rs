@@ -1,15 +1,15 @@
-//! The routes under `/gossip/`, for other nodes.
+//! The peer API: the routes under `/gossip/`, which other nodes call.
 //!
-//! A caller connects by TLS with a node's key ([`tls`]), and speaks for that node only. In a closed network the core
-//! listens to members and invited nodes alone; in an open one every node can join and write.
+//! A caller authenticates with its node key over mutual TLS ([`tls`]), and can act only as that node. In a closed
+//! network the core accepts only members and invited nodes; in an open network any node can join and write.
 //!
-//! 1. Nothing is read from a caller that is no node.
-//! 2. A message of another cluster or another version, or one that is malformed, changes nothing. It is counted by its
-//!    sender.
-//! 3. Bodies have limits that apply before they are read: [`bodies`].
-//! 4. Payload bytes go from the store to the network without passing the core. The blocking pool reads them, at most a
-//!    few pieces ahead of the reader. A reader that does not keep the [`Pace`] of transfers loses its thread and its
-//!    permit.
+//! 1. Nothing is read from a caller that is not a node.
+//! 2. A message that is malformed, or is for another cluster or protocol version, changes nothing. It is counted
+//!    against its sender.
+//! 3. Limits on bodies are applied before they are read: see [`bodies`].
+//! 4. Payload bytes go from the store to the network without passing through the core. The blocking pool reads them, at
+//!    most a few chunks ahead of the receiver. A receiver that falls below the minimum rate ([`Pace`]) loses its thread
+//!    and its permit.
 
 mod bodies;
 mod errors;

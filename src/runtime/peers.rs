@@ -1,12 +1,12 @@
-//! Calls to other nodes: messages of the protocol, transfers of payloads, heartbeats on the local network ([`lan`]).
+//! Outgoing calls to other nodes: protocol messages, payload transfers, and heartbeats on the local network ([`lan`]).
 //!
-//! 1. Payload transfers have a thread of their own, so that gigabytes never delay an answer to a probe.
-//! 2. Every wait has a timeout: for the connection, for the answer, and for each piece of a body.
-//! 3. Nothing from a peer is trusted: bodies are limited, the core checks JSON, and payload bytes are checked against
-//!    their hash.
-//! 4. Only an answer of the node itself is a sign of life. An answer of another server at its address, or of a proxy in
-//!    front of it, is not.
-//! 5. Nodes speak by TLS with their own keys ([`connector`]). A bootstrap node is called by plain HTTP.
+//! 1. Payload transfers have their own thread, so that bulk data never delays the response to a probe.
+//! 2. Every wait has a timeout: for the connection, for the response, and for each chunk of a body.
+//! 3. Nothing from a peer is trusted: bodies are limited in size, the core validates JSON, and payload bytes are
+//!    verified against their hash.
+//! 4. Only a response from the node itself shows that it is alive. A response from another server at its address, or
+//!    from a proxy in front of it, does not.
+//! 5. Nodes connect over mutual TLS with their own keys ([`connector`]). A bootstrap node is called over plain HTTP.
 
 mod connector;
 pub mod lan;

@@ -1,4 +1,4 @@
-//! Numbers of bytes as people write them.
+//! Parses human-readable byte sizes, such as `64GiB`.
 
 use std::fmt;
 use std::str::FromStr;

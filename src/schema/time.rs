@@ -1,4 +1,4 @@
-//! Durations as people write them, and timestamps as the APIs write them.
+//! Parses human-readable durations, such as `30d`, and formats timestamps for the APIs.
 
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,12 +1,12 @@
 //! The admin token: the credential that a node writes into its data folder for its operator.
 //!
 //! A client's address proves nothing, because a proxy or tunnel on the node's machine makes every client look local.
-//! Being able to read the data folder does. Tor and Bitcoin Core call this cookie authentication.
+//! Read access to the data folder is used as proof instead. Tor and Bitcoin Core call this cookie authentication.
 //!
 //! 1. Only the user that runs the node can read the file.
-//! 2. The token names the address on which its node listens, and the command line sends it only there. So another
-//!    server cannot get it by naming the file as its own.
-//! 3. The node makes a new token at each start. So a token is worthless to whoever takes the port of a stopped node.
+//! 2. The token contains the address on which its node listens, and the command line sends it only there. Another
+//!    server therefore cannot obtain it by claiming the file as its own.
+//! 3. The node generates a new token at each start, so a process that takes over a stopped node's port gains nothing.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

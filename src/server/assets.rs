@@ -1,8 +1,8 @@
-//! The files of a page. They are embedded in the binary, so there is nothing to install and nothing to lose.
+//! The static files of the web UI. They are embedded in the binary, so there is nothing to install.
 //!
-//! 1. A file's entity tag is made from its bytes, and browsers ask about the file each time they use it. So a new
-//!    binary never runs with old files.
-//! 2. Only embedded files are served under `/-/assets/`. A page runs only those that it names ([`crate::page`]).
+//! 1. A file's entity tag is derived from its content, and browsers revalidate it on each use, so a new binary never
+//!    runs with stale files.
+//! 2. Only embedded files are served under `/-/assets/`. A page runs only those that it lists ([`crate::page`]).
 
 #![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
 

@@ -1,4 +1,4 @@
-//! The certificate that a server shows to browsers and other clients.
+//! The TLS certificate that a server presents to browsers and other clients.
 //!
 //! A renewed certificate is used from the next connection on. If the new files cannot be used, the server keeps the old
 //! certificate and says so in the log.

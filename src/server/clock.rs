@@ -1,4 +1,4 @@
-//! The only reader of the operating system's time and entropy.
+//! The only module that reads the operating system's clock and entropy.
 
 use std::time::SystemTime;
 

@@ -1,6 +1,6 @@
 //! The service routes that every server has: liveness, readiness, and the OpenAPI description.
 //!
-//! They take their sources from the application's data: [`Ready`], [`Document`].
+//! They read their state from the application data: [`Ready`] and [`Document`].
 
 #![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
 

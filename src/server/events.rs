@@ -1,13 +1,13 @@
-//! Server-sent events (WHATWG HTML, section 9.2): tells readers what happens, for as long as they listen.
+//! Server-sent events (WHATWG HTML, section 9.2): streams events to subscribers, called readers here.
 //!
-//! 1. An event is made for a reader only when the reader has taken the one before. So for a slow reader, only its
-//!    [`Source`] keeps events.
-//! 2. A [`Feed`] waits for no reader. It keeps the last [`AHEAD`] changes for all readers together. A reader that falls
-//!    further behind is dropped, and its last event gives the reason.
-//! 3. Something is sent at least every [`QUIET`], so that a dead connection is noticed.
-//! 4. A reader that took nothing for [`SLOW`] is dropped too. After the data on its way, it finds the reason, where to
-//!    continue, and the end.
-//! 5. Streams end before their server does ([`Streams::end`]), so a stop waits for no reader.
+//! 1. An event is produced only when the reader has consumed the previous one (backpressure), so a slow reader's events
+//!    are buffered only in its [`Source`].
+//! 2. A [`Feed`] never blocks on a reader. It keeps the last [`AHEAD`] changes in one buffer for all readers. A reader
+//!    that falls further behind is dropped, and its last event gives the reason.
+//! 3. A keep-alive is sent at least every [`QUIET`], so that dead connections are detected.
+//! 4. A reader that consumes nothing for [`SLOW`] is also dropped. After the data already in flight, it receives the
+//!    reason and the position to resume from, and the stream is closed.
+//! 5. Streams are closed before their server stops ([`Streams::end`]), so shutdown never waits for a reader.
 
 use std::fmt;
 use std::time::Duration;

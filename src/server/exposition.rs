@@ -1,4 +1,4 @@
-//! Metrics in the formats of monitoring systems.
+//! Metrics exposition in the OpenMetrics and Prometheus text formats.
 //!
 //! A client that asks for OpenMetrics gets it, as Prometheus does. All others get Prometheus' older text format
 //! (0.0.4), in which a counter's family has the name of its samples.

@@ -1,15 +1,16 @@
 //! Decides which web pages may call this process through a browser.
 //!
-//! A stranger's page can make a browser send requests to `127.0.0.1`. Two guards prevent this:
+//! A malicious page can make a browser send requests to `127.0.0.1`. Two guards prevent this:
 //!
-//! 1. [`Hosts`], against DNS rebinding: if a stranger's name points to our address, `Host` has that name, which is not
-//!    ours.
-//! 2. [`Origins`], against forged posts: a form or a text body needs no preflight, but carries its page's `Origin`.
+//! 1. [`Hosts`], against DNS rebinding: if an attacker's domain resolves to our address, the `Host` header contains
+//!    that domain, which is not one of ours.
+//! 2. [`Origins`], against cross-site request forgery (CSRF): a form or a text body needs no CORS preflight, but
+//!    carries its page's `Origin`.
 //!
-//! Programs are not affected: they send the address they were given, and no origin.
+//! Other clients are not affected: they send the address they were given, and no origin.
 //!
-//! Behind a proxy, `Host` may be any name. For a page that came by TLS, the browser also sends `Sec-Fetch-Site` (W3C
-//! Fetch Metadata). It is right behind a proxy too, and no page can set it.
+//! Behind a proxy, `Host` may be any name. For a page loaded over TLS, the browser also sends `Sec-Fetch-Site` (W3C
+//! Fetch Metadata). That header is correct behind a proxy too, and no page can set it.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! What the pages of node and bootstrap node share: the frame around them, and what they may do.
+//! What the web pages of node and bootstrap node share: the HTML layout and the Content Security Policy.
 //!
-//! 1. Text of strangers enters a page only through [`Text`].
+//! 1. Untrusted text enters a page only through [`Text`], which escapes it.
 //! 2. [`policy`] allows only the scripts and styles that the page marks with its random nonce. It forbids all others:
-//!    scripts in the page itself, scripts from a blob, and scripts made from text (trusted types). It names no host, so
-//!    the page works behind any proxy.
+//!    inline scripts, scripts from a blob, and scripts built from strings (Trusted Types). It lists no host, so the
+//!    page works behind any proxy.
 
 use std::fmt::{self, Write as _};
 

@@ -1,11 +1,11 @@
 //! Errors as `application/problem+json` (RFC 9457).
 //!
-//! 1. Every answer of 400 and above is a problem, unless a handler wrote its own text. [`crate::request::observe`]
-//!    makes problems of the framework's own errors.
-//! 2. The client and the log get two texts. The private one never leaves the process.
+//! 1. Every response with status 400 or above is a problem document, unless a handler wrote its own body.
+//!    [`crate::request::observe`] converts the framework's own errors.
+//! 2. A problem has a public message for the client and a private one for the log, which never leaves the process.
 //! 3. A problem is logged once, by [`crate::request::observe`].
 //!
-//! Only the errors that actix-http sends before there is a request (its head cannot be read or comes too slowly) have
+//! Only the errors that actix-http sends before it has a request (the headers are malformed or arrive too slowly) have
 //! an empty body.
 
 use std::collections::BTreeSet;

@@ -1,12 +1,12 @@
-//! What every request gets: an id, a line in the log, and problems for errors.
+//! Middleware for every request: the request id, the access log, and problem documents for errors.
 //!
-//! 1. A request has one id: the client's own `X-Request-Id` if it is valid, else one made here. It is in the log, in
-//!    the answer's header and in every problem.
-//! 2. On the routes of peers (`/gossip/`) there is no id, because every byte counts there.
-//! 3. A request makes one line in the log: at `info`, or at `debug` for the routes of nodes (`/join` too) and of
-//!    probes, which come every few seconds.
-//! 4. If a link in a browser leads to a problem, the browser gets a page. Programs get JSON. No cache keeps either.
-//! 5. Neither the query nor a header is logged, because they may hold secrets.
+//! 1. A request has one id: the client's `X-Request-Id` if it is valid, otherwise a generated one. It appears in the
+//!    log, in the response header and in every problem.
+//! 2. Peer routes (`/gossip/`) have no request id, to keep their messages small.
+//! 3. Each request logs one line: at `info`, or at `debug` for peer routes (including `/join`) and health probes, which
+//!    are called every few seconds.
+//! 4. If a browser navigation fails, the error is an HTML page. Other clients get JSON. Neither is cacheable.
+//! 5. Query strings and headers are not logged, because they may contain secrets.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,4 +1,4 @@
-//! Listening, and the HTTP server that the node and the bootstrap node share.
+//! The listening socket and the HTTP server, shared by the node and the bootstrap node.
 
 use std::fmt::{self, Debug};
 use std::io;

@@ -1,4 +1,4 @@
-//! When to stop: SIGINT (Ctrl-C), SIGTERM and SIGHUP (a closed terminal) all cause the same graceful stop.
+//! Signal handling: SIGINT (Ctrl-C), SIGTERM and SIGHUP (a closed terminal) all cause the same graceful shutdown.
 
 use std::future::Future;
 use std::io;

@@ -1,4 +1,4 @@
-//! A connection of HTTP, plain or encrypted by TLS.
+//! An HTTP connection, either plain or encrypted with TLS.
 
 use std::io;
 use std::pin::Pin;

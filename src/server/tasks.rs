@@ -1,4 +1,4 @@
-//! Work that must finish even if its request does not: a handler is dropped when its connection resets.
+//! Background tasks that must outlive their request, because a handler is cancelled when its connection is reset.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,9 +1,9 @@
-//! TLS between nodes, with the keys that they have anyway.
+//! Mutual TLS between nodes, using their identity keys.
 //!
-//! 1. Both ends show a raw Ed25519 key in place of a certificate (RFC 7250), and prove that they have it. A node's id is
-//!    made from its key, so each end knows which node the other one is.
-//! 2. No session is resumed, because that would not prove the keys again.
-//! 3. The own key is read for each connection, because a node can take a new one.
+//! 1. Both sides present a raw Ed25519 public key instead of a certificate (RFC 7250), and prove that they hold the
+//!    private key. A node's id is derived from its key, so each side knows which node the other is.
+//! 2. Session resumption is disabled, because it would skip that proof.
+//! 3. The node's own key is read for each connection, because it can be rotated.
 
 use std::fmt;
 use std::sync::Arc;

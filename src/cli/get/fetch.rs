@@ -1,10 +1,10 @@
 //! Fetches bytes from one node, or from several at once.
 //!
-//! 1. Bytes enter the pipe in order, each exactly once, whatever is interrupted and repeated.
-//! 2. After an interruption, the next attempt continues at the byte where the last one stopped. A node is left out
-//!    after [`ATTEMPTS`] attempts in a row without a byte.
-//! 3. With several nodes, one that lacks the blob or has another version is left out at once. One that failed is asked
-//!    again only when the others have failed as often.
+//! 1. Bytes enter the pipe in order and exactly once, regardless of interruptions and retries.
+//! 2. After an interruption, the next attempt resumes at the byte where the last one stopped. A node is dropped after
+//!    [`ATTEMPTS`] consecutive attempts without progress.
+//! 3. With several nodes, a node that lacks the blob or has another version is dropped immediately. A node that failed
+//!    is retried only when the others have failed as often.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;

@@ -1,8 +1,8 @@
 //! The part file of a download, and the pipe that writes and hashes its bytes.
 //!
-//! 1. Only one download at a time writes a part file: it is locked.
-//! 2. A part file that is longer than the blob is useless, so it starts empty.
-//! 3. The hash also covers the bytes that were there before, so a resumed download is verified as a whole.
+//! 1. A part file is locked, so only one download at a time writes it.
+//! 2. A part file that is longer than the blob cannot be resumed, so it is truncated to zero.
+//! 3. The hash also covers the bytes that were already in the file, so a resumed download is verified as a whole.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};

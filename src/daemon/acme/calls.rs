@@ -1,6 +1,6 @@
-//! Makes the calls of instant-acme with awc, so that the node needs no second HTTP client.
+//! Sends the HTTP requests of instant-acme with awc, so that the node needs no second HTTP client.
 //!
-//! instant-acme wants a client that can move between threads, and awc's cannot. So its requests come through a channel.
+//! instant-acme requires a client that is `Send`, and awc's is not, so requests are passed through a channel.
 
 use std::time::Duration;
 

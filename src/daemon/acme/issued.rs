@@ -1,4 +1,4 @@
-//! The two certificates of ACME: the one that an authority has issued, and the one that proves the name to it.
+//! The two certificates in ACME: the issued certificate, and the challenge certificate that proves control of the name.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The flags of a demo, and the settings that its nodes get from them.
+//! The flags of `gossip-cdn demo`, and the node settings derived from them.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! One layer of a node's settings, as the command line, the environment or the file gives it.
+//! One layer of a node's configuration: the command line, the environment or the file.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! `--host`: the names of this node, and those of buckets.
+//! `--host`: the host names of this node, and those that serve a bucket as a website.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

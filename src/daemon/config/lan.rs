@@ -1,4 +1,4 @@
-//! `--lan`: the local network on which heartbeats go.
+//! `--lan`: the multicast or broadcast address for heartbeats on the local network.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::str::FromStr;

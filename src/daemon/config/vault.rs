@@ -1,4 +1,4 @@
-//! `--payloads`: where the object store is, and how to sign for it.
+//! `--payloads`: the location and credentials of the object store that serves as the remote tier.
 
 use super::{ConfigError, Secret};
 

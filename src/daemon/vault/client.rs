@@ -1,4 +1,4 @@
-//! A bucket as the store's [`Vault`], by the crate `object_store`.
+//! The remote tier: implements the store's [`Vault`] on a bucket, using the `object_store` crate.
 
 mod calls;
 

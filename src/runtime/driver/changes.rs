@@ -1,7 +1,7 @@
-//! Announces what the core does to clients that follow it live.
+//! The change feed: publishes the core's changes to subscribed clients.
 //!
-//! 1. A change of a record or of a holder is announced once it is durable, not before.
-//! 2. An announcement costs nothing without listeners, and never waits for one.
+//! 1. A change to a record or a holder is published only once it is durable.
+//! 2. Publishing costs nothing without subscribers, and never blocks on one.
 
 use gossip_cdn_protocol::io::{Event, Fetch, FetchFault};
 use gossip_cdn_protocol::wire::Request;

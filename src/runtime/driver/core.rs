@@ -1,4 +1,4 @@
-//! The protocol core, and the calls that wait for its answers.
+//! Wraps the protocol core, and tracks the calls that are waiting for its replies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

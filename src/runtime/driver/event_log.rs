@@ -1,7 +1,7 @@
 //! Logs the core's events.
 //!
-//! Strangers can cause many of these events again and again, and a log takes disk space. So the log gets at most
-//! [`MOST`] lines of each kind of event in [`SPAN`].
+//! Untrusted peers can trigger many of these events repeatedly and fill the disk, so logging is rate-limited to
+//! [`MOST`] lines for each kind of event per [`SPAN`].
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};

@@ -1,8 +1,7 @@
-//! The recent exchanges between this node and others, for views of the network.
+//! The recent gossip exchanges between this node and others, for the network map.
 //!
-//! 1. An exchange that this node starts counts when it is answered. One that another node starts counts when its
-//!    request arrives.
-//! 2. Only the latest [`MOST`] are remembered, whatever sender ids the requests claim.
+//! 1. An outgoing exchange is counted when its response arrives, an incoming exchange when its request arrives.
+//! 2. Only the latest [`MOST`] are kept, whatever sender ids the requests claim.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

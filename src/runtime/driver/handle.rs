@@ -1,4 +1,4 @@
-//! How the rest of the node reaches the core.
+//! The handle through which the rest of the node calls the core.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

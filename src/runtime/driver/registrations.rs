@@ -1,4 +1,4 @@
-//! Says in the log when a bootstrap node stops answering, and when it answers again: once for each change.
+//! Logs when a bootstrap node becomes unreachable and when it recovers, once for each change.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,11 +1,11 @@
-//! Bodies of peers' messages: how much memory they take while they arrive, and where they are parsed.
+//! Bodies of peer messages: the memory budget for receiving them, and where they are parsed.
 //!
-//! 1. There is always room for a small body. So heartbeats and questions go on, whatever else arrives.
-//! 2. The bytes of a body beyond [`SMALL`] count until the message is answered. All of them together take at most
-//!    [`MOST`], and those from one address at most half of it. If there is no room, the sender is asked to come back.
-//! 3. A body that takes longer than [`BULK_CALL`] is given up, because its sender has given up the call by then.
-//! 4. Large messages are parsed outside the threads that serve, [`READERS`] at a time, so that other requests are
-//!    answered meanwhile.
+//! 1. A small body is always accepted, so heartbeats and queries keep working under any load.
+//! 2. The bytes of a body beyond [`SMALL`] count against the budget until the message is answered. The budget is
+//!    [`MOST`], and one address may use at most half of it. When it is exhausted, the sender is told to retry later.
+//! 3. A body that takes longer than [`BULK_CALL`] is abandoned, because its sender has timed out by then.
+//! 4. Large messages are parsed off the HTTP worker threads, [`READERS`] at a time, so that they do not block other
+//!    requests.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

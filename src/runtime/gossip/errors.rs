@@ -1,4 +1,4 @@
-//! The problems with which other nodes are refused.
+//! The error responses of the peer API.
 
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::ContentHash;

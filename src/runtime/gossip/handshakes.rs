@@ -1,9 +1,9 @@
-//! How many TLS handshakes with a node's key a stranger gets. A node learns who calls only at the end of a handshake,
-//! which costs twice as much as all the rest of a refused call.
+//! Rate-limits peer TLS handshakes from unknown addresses. A node learns who is calling only at the end of a handshake,
+//! which costs twice as much as everything else in a refused call.
 //!
-//! 1. One address gets [`MOST`] handshakes in [`SPAN`]. Further connections are closed after their hello.
-//! 2. An address from which a member has called has no limit. So a stranger cannot lock out the members behind the same
-//!    router or proxy.
+//! 1. Each address may start [`MOST`] handshakes per [`SPAN`]. Further connections are closed after their TLS hello.
+//! 2. An address from which a member has called is exempt, so an attacker cannot lock out members behind the same NAT
+//!    or proxy.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Connections to other nodes.
 //!
-//! 1. Nothing is sent before the right node has answered: a connection is made by TLS with the keys of both ends.
-//! 2. A connection belongs to the two nodes at its ends, not to an address.
+//! 1. Nothing is sent until mutual TLS has authenticated the expected node.
+//! 2. A connection is identified by the two nodes that it connects, not by an address.
 
 use std::io;
 use std::sync::Arc;

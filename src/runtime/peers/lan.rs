@@ -1,11 +1,11 @@
 //! The sockets for heartbeats on the local network. The core decides what heartbeats mean.
 //!
-//! 1. The socket is bound to the group or broadcast address, not only to the port. So it receives only what was sent
-//!    there.
+//! 1. The socket is bound to the multicast group or broadcast address, not only to the port, so it receives only
+//!    datagrams sent to that address.
 //! 2. Several nodes on one machine share the address, and each receives every heartbeat.
-//! 3. Nothing leaves the segment: multicast has a time to live of 1, and routers do not pass broadcasts on.
-//! 4. Sending never waits. If the system does not take a datagram, it is lost like one on the wire. The reason is
-//!    logged once, until the system takes one again.
+//! 3. Nothing leaves the network segment: multicast has a TTL of 1, and routers do not forward broadcasts.
+//! 4. Sending never blocks. A datagram that the operating system rejects is treated as packet loss. The error is logged
+//!    once, and not again until a send has succeeded.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};

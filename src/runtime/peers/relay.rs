@@ -1,6 +1,6 @@
-//! Passes payloads from other nodes to a reader without storing them, for a node that has no room.
+//! Streams payloads from other nodes to a client without storing them, for a node that has no free space.
 //!
-//! Payloads come in ranges. Each range is verified before any of its bytes go to the reader.
+//! Payloads are fetched in ranges. Each range is verified before any of its bytes are sent to the client.
 
 use std::io;
 use std::ops::Range;

@@ -1,10 +1,10 @@
-//! Status reports of other nodes, requested when somebody looks at the network.
+//! Status reports of other nodes, fetched on demand when a client views the network.
 //!
-//! Reports do not travel with gossip. So an idle exchange stays small, and nodes are asked only if somebody looks.
+//! Reports are not gossiped, so an idle exchange stays small and nodes are polled only while someone is watching.
 //!
-//! 1. However many people look, a round of requests begins at most once in [`PAUSE`]. It asks at most [`AT_ONCE`]
-//!    members, those asked longest ago first, and ends after [`TIMEOUT`].
-//! 2. A report has only numbers and short words, and comes from the member itself.
+//! 1. However many clients are watching, at most one polling round starts per [`PAUSE`]. It polls at most [`AT_ONCE`]
+//!    members, least recently polled first, and times out after [`TIMEOUT`].
+//! 2. A report contains only numbers and short words, and comes from the member itself.
 //! 3. Reports of nodes that are no longer members are dropped.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! Keeps the transfers of repairs to the repair rate, all of them together.
+//! Limits the combined bandwidth of all repair transfers to the repair rate.
 //!
-//! This is a leaky bucket. A transfer waits until it is empty, and then puts in the time that its next part is worth.
-//! So only one part comes at full speed, and no connection is held during a pause.
+//! This is a leaky bucket. A transfer waits until the bucket is empty, then adds the time that its next part would take
+//! at that rate. A burst is therefore at most one part, and no connection is held during a pause.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

@@ -1,15 +1,16 @@
 //! Transfers payload bytes from holders to the store.
 //!
-//! A large payload comes in parts. Each part is encoded with its hash tree (bao, groups of 16 KiB), and every group is
-//! verified before it is written. Several transfers may fetch one payload, each from another holder. The store hands
-//! out the parts, so that no byte is requested twice. If a holder dies, the rest of its part goes to the other
-//! transfers, or waits for the next one. Small payloads come several in one answer, and each is verified as a whole.
+//! A large payload is fetched in parts. Each part is encoded with its hash tree (bao, groups of 16 KiB), and every
+//! group is verified before it is written. Several transfers may fetch one payload, each from a different holder. The
+//! store assigns the parts, so that no byte is requested twice. If a holder fails, the rest of its part goes to the
+//! other transfers, or waits for the next one. Small payloads are batched in one response, and each is verified as a
+//! whole.
 //!
-//! If there is no room for a payload, no holder is asked for it. This is a state of the node, not a fault of a holder,
-//! and is logged now and then, not each time.
+//! If there is no space for a payload, it is not requested. This is not counted as a holder's failure, and is logged
+//! periodically rather than each time.
 //!
-//! A transfer ends if its holder sends nothing or too little: every answer has to keep a [`Pace`]. A repair
-//! pauses between its parts ([`Throttle`]) until the core hurries it.
+//! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A repair pauses between its
+//! parts ([`Throttle`]) unless the core marks it as urgent.
 
 use std::collections::BTreeMap;
 use std::future::Future;

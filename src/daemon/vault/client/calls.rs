@@ -1,6 +1,6 @@
-//! Makes the calls of `object_store` with awc, so that the node needs no second HTTP client.
+//! Sends the HTTP requests of `object_store` with awc, so that the node needs no second HTTP client.
 //!
-//! awc's client cannot move between threads, so the requests come through a channel.
+//! awc's client is not `Send`, so requests are passed through a channel.
 
 use std::fmt::Display;
 use std::time::Duration;
