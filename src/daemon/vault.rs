@@ -14,14 +14,14 @@ use crate::config::VaultConfig;
 pub(super) async fn attach(config: Option<&VaultConfig>, store: &Store, arbiter: &ArbiterHandle) -> Result<(), StartError> {
     #[cfg(feature = "object-store")]
     if let Some(config) = config {
-        use gossip_cdn_store::VaultFault;
+        use gossip_cdn_store::VaultError;
 
         let refused = |fault| {
             let hint = format!("; check the bucket and the {} variables", config.provider.variables());
-            let hint = if matches!(fault, VaultFault::Failed(_)) { &hint } else { "" };
+            let hint = if matches!(fault, VaultError::Failed(_)) { &hint } else { "" };
             StartError::Config(format!("--payloads: {fault}{hint}"))
         };
-        let (vault, calls) = client::BucketVault::new(config).map_err(|error| refused(VaultFault::Failed(error.to_string())))?;
+        let (vault, calls) = client::BucketVault::new(config).map_err(|error| refused(VaultError::Failed(error.to_string())))?;
         super::spawn_on(arbiter, move || calls.run());
         let porter = store.attach(std::sync::Arc::new(vault)).await.map_err(refused)?;
         super::spawn_on(arbiter, move || porter.run());

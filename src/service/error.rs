@@ -15,7 +15,7 @@ use gossip_cdn_protocol::placement::layout::LayoutFault;
 use gossip_cdn_protocol::{ContentHash, StoreFault, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
 use gossip_cdn_server::timeout::ClientTimeout;
-use gossip_cdn_store::ListFault;
+use gossip_cdn_store::ListError;
 use rustix::io::Errno;
 
 use crate::auth::Denial;
@@ -292,12 +292,12 @@ impl From<BadName> for Error {
     }
 }
 
-impl From<ListFault> for Error {
-    fn from(error: ListFault) -> Self {
+impl From<ListError> for Error {
+    fn from(error: ListError) -> Self {
         match error {
-            ListFault::BadCursor => Self::Invalid("bad-cursor", "This cursor does not belong to this list.".to_owned()),
-            ListFault::NoIndex => Self::Invalid("bad-query", format!("{error}.")),
-            ListFault::Store(error) => Self::Store(error),
+            ListError::InvalidCursor => Self::Invalid("bad-cursor", "This cursor does not belong to this list.".to_owned()),
+            ListError::NoIndex => Self::Invalid("bad-query", format!("{error}.")),
+            ListError::Store(error) => Self::Store(error),
         }
     }
 }

@@ -73,7 +73,7 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
             cached_bytes: vault.spare_bytes,
             unsent_bytes: vault.unsent_bytes,
             undeleted: vault.doomed,
-            failing: store.vault_fault().is_some(),
+            failing: store.vault_error().is_some(),
         }),
         nodes: sites.iter().filter_map(|site| site_shown(node, site)).collect(),
     }

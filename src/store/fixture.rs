@@ -126,15 +126,15 @@ pub(super) fn bytes(store: &Store, hash: ContentHash) -> Option<Vec<u8>> {
         super::PayloadReader::File { file, size } => Some(read(&file, size)),
         super::PayloadReader::Unread(reading) => match reading.read(0, usize::try_from(reading.size()).unwrap()) {
             Ok(bytes) => Some(bytes.to_vec()),
-            Err(super::ReadFault::Damaged) => None,
-            Err(super::ReadFault::Local(error)) => panic!("{error}"),
+            Err(super::ReadError::Damaged) => None,
+            Err(super::ReadError::Local(error)) => panic!("{error}"),
         },
     }
 }
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        assert!(self.stop().is_ok() || std::thread::panicking(), "the writer ended with a fault");
+        assert!(self.stop().is_ok() || std::thread::panicking(), "the writer ended with an error");
     }
 }
 

@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::payloads::PutFault;
+use super::payloads::PutError;
 use super::payloads::pins::Pin;
 use super::payloads::tree::{BLOCK, TREELESS_MAX, chunks};
 use super::writer::queue::{PayloadRow, Request};
@@ -57,7 +57,7 @@ pub struct TrafficCounts {
 
 /// Why a part did not arrive whole. The bytes verified before stay.
 #[derive(Debug, thiserror::Error)]
-pub enum ReceiveFault {
+pub enum ReceiveError {
     /// The bytes do not match the hash: the holder misbehaves.
     #[error("the bytes do not match the hash")]
     WrongBytes,
@@ -164,14 +164,14 @@ impl Incoming {
     }
 
     /// Makes the complete payload durable under its name, unless another transfer has done so.
-    pub async fn finish(self) -> Result<(), PutFault> {
+    pub async fn finish(self) -> Result<(), PutError> {
         let mut placed = Arc::clone(&self.arrival.placed).lock_owned().await;
         if *placed {
             return Ok(());
         }
         if !self.is_complete() {
             let here = self.shared.holds(self.arrival.hash)?;
-            return if here { Ok(()) } else { Err(PutFault::Incomplete) };
+            return if here { Ok(()) } else { Err(PutError::Incomplete) };
         }
         // This runs to its end on the blocking pool, so that a caller who gives up leaves nothing half done.
         let durable = spawn_blocking(move || {
@@ -183,7 +183,7 @@ impl Incoming {
         durable.await.map_err(io::Error::other)?
     }
 
-    fn make_durable(&self) -> Result<(), PutFault> {
+    fn make_durable(&self) -> Result<(), PutError> {
         let Self { shared, arrival, .. } = self;
         let (hash, size) = (arrival.hash, arrival.size);
         let mut row = PayloadRow { hash, size, inline: None, is_cache: shared.space.is_for_cache(hash), _pin: Pin::new(shared, hash) };
@@ -229,18 +229,18 @@ impl Part {
 
     /// Takes a holder's bao encoding of [`Self::range`]. Ends early if another transfer got the end of the part.
     /// Blocks.
-    pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveFault> {
+    pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveError> {
         let Arrival { hash, size, outboard, .. } = &*self.arrival;
         let (ranges, tree) = (chunks(&self.range), BaoTree::new(*size, BLOCK));
-        let outboard = outboard.file.try_clone().map_err(ReceiveFault::Local)?;
+        let outboard = outboard.file.try_clone().map_err(ReceiveError::Local)?;
         let mut outboard = PostOrderOutboard { root: hash.0.into(), tree, data: outboard };
         let mut room = self.range.start;
         for item in DecodeResponseIter::new(hash.0.into(), tree, BufReader::with_capacity(64 << 10, encoded), &ranges) {
             match item.map_err(|error| self.received(&error))? {
-                BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair).map_err(ReceiveFault::Local)?,
+                BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair).map_err(ReceiveError::Local)?,
                 BaoContentItem::Leaf(leaf) => {
                     if leaf.offset >= room {
-                        self.shared.require_room(ROOM_STEP).map_err(ReceiveFault::Local)?;
+                        self.shared.require_room(ROOM_STEP).map_err(ReceiveError::Local)?;
                         room = leaf.offset.saturating_add(ROOM_STEP);
                     }
                     if self.take(&leaf)? {
@@ -249,21 +249,21 @@ impl Part {
                 }
             }
         }
-        Err(ReceiveFault::Ended)
+        Err(ReceiveError::Ended)
     }
 
     /// Keeps a verified group, if it still belongs to this transfer. Returns true if it was the last one.
-    fn take(&self, leaf: &Leaf) -> Result<bool, ReceiveFault> {
+    fn take(&self, leaf: &Leaf) -> Result<bool, ReceiveError> {
         let length = leaf.data.len() as u64;
         let expected = || self.arrival.state().parts.expects(self.lease) == Some(leaf.offset);
         if expected() {
-            self.arrival.data.file.write_all_at(&leaf.data, leaf.offset).map_err(ReceiveFault::Local)?;
+            self.arrival.data.file.write_all_at(&leaf.data, leaf.offset).map_err(ReceiveError::Local)?;
         }
         let mut state = self.arrival.state();
         // The bytes are written before they are counted, so that readers see only bytes that are there.
         if !state.parts.arrived(self.lease, leaf.offset..leaf.offset + length, self.shared.now()) {
             self.shared.traffic.lock().redundant += length;
-            return Err(ReceiveFault::TakenOver);
+            return Err(ReceiveError::TakenOver);
         }
         let last = state.parts.expects(self.lease).is_none();
         drop(state);
@@ -275,14 +275,14 @@ impl Part {
         Ok(last)
     }
 
-    fn received(&self, error: &DecodeError) -> ReceiveFault {
+    fn received(&self, error: &DecodeError) -> ReceiveError {
         let wrong = match error {
             DecodeError::ParentHashMismatch(_) => 64,
             DecodeError::LeafHashMismatch(_) => GROUP,
-            DecodeError::ParentNotFound(_) | DecodeError::LeafNotFound(_) | DecodeError::Io(_) => return ReceiveFault::Ended,
+            DecodeError::ParentNotFound(_) | DecodeError::LeafNotFound(_) | DecodeError::Io(_) => return ReceiveError::Ended,
         };
         self.shared.traffic.lock().wrong += wrong;
-        ReceiveFault::WrongBytes
+        ReceiveError::WrongBytes
     }
 
     /// Whether another transfer has the rest of the part, or nothing needs the payload any more.
@@ -411,7 +411,7 @@ mod tests {
         assert!(second.look().is_none(), "all of it is on its way");
 
         let short = encoded(&holder, hash, 0..PART);
-        assert!(matches!(parts[0].receive(&short[..short.len() / 2]), Err(ReceiveFault::Ended)));
+        assert!(matches!(parts[0].receive(&short[..short.len() / 2]), Err(ReceiveError::Ended)));
         for part in &parts[1..] {
             part.receive(&encoded(&holder, hash, part.range())[..]).unwrap();
         }
@@ -472,9 +472,9 @@ mod tests {
         let mut bad = good.clone();
         bad[fifth + 70] ^= 1;
         let incoming = begin(&node, hash, SIZE);
-        assert!(matches!(part(&incoming).receive(&bad[..]), Err(ReceiveFault::WrongBytes)));
+        assert!(matches!(part(&incoming).receive(&bad[..]), Err(ReceiveError::WrongBytes)));
         assert_eq!(incoming.received(), 5 * GROUP);
-        assert!(matches!(part(&incoming).receive(&self::bytes(SIZE, 9)[..]), Err(ReceiveFault::WrongBytes)));
+        assert!(matches!(part(&incoming).receive(&self::bytes(SIZE, 9)[..]), Err(ReceiveError::WrongBytes)));
         let rest = part(&incoming);
         assert_eq!(rest.range(), 5 * GROUP..SIZE);
         rest.receive(&encoded(&holder, hash, rest.range())[..]).unwrap();
@@ -492,9 +492,9 @@ mod tests {
         for size in [1, SIZE - 1, SIZE + 1, 2 * SIZE] {
             let incoming = begin(&node, hash, size);
             assert!(part(&incoming).receive(&encoded(&holder, hash, 0..SIZE)[..]).is_err(), "{size}");
-            assert!(matches!(incoming.finish().await, Err(PutFault::Incomplete)), "{size}");
+            assert!(matches!(incoming.finish().await, Err(PutError::Incomplete)), "{size}");
         }
-        assert!(matches!(begin(&node, hash, 0).finish().await, Err(PutFault::Incomplete)));
+        assert!(matches!(begin(&node, hash, 0).finish().await, Err(PutError::Incomplete)));
         assert!(!node.store.holds(hash).unwrap());
         let incoming = begin(&node, hash, SIZE);
         assert!(node.store.incoming(hash, SIZE + 1).is_err(), "one size at a time");
@@ -516,7 +516,7 @@ mod tests {
         let () = lost;
         let Next::Part(taken) = taken else { panic!("it has stalled") };
         assert_eq!(taken.range(), 0..PART);
-        assert!(matches!(stalled.receive(&encoded(&holder, hash, 0..PART)[..]), Err(ReceiveFault::TakenOver)));
+        assert!(matches!(stalled.receive(&encoded(&holder, hash, 0..PART)[..]), Err(ReceiveError::TakenOver)));
         taken.receive(&encoded(&holder, hash, 0..PART)[..]).unwrap();
         drop((stalled, taken, slow));
         fast.finish().await.unwrap();
@@ -683,7 +683,7 @@ mod tests {
         first.lost().await;
         drop(first);
         assert!(matches!(incoming.next().await, Next::Over));
-        assert!(matches!(incoming.finish().await, Err(PutFault::Incomplete)));
+        assert!(matches!(incoming.finish().await, Err(PutError::Incomplete)));
         assert!(node.files("partial").is_empty());
     }
 

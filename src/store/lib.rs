@@ -81,19 +81,19 @@ pub use database::health::Ailment;
 pub use folder::OpenError;
 pub use history::{History, HistorySize, PAGE_BYTES};
 pub use incoming::arriving::{Arriving, Stalled};
-pub use incoming::{Incoming, Next, Part, ReceiveFault, TrafficCounts};
-pub use list::{ListFault, ListPage, ListQuery, Order, Which};
+pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
+pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use multipart::{Multipart, PartWriter, Plan, StoredPart};
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 pub use payloads::damage::DamageCounts;
 pub use payloads::hot::read_at_hand;
 pub use payloads::pins::Pin;
 pub use payloads::tree::{decode, groups};
-pub use payloads::{FirstReading, PayloadReader, PutFault, ReadFault};
+pub use payloads::{FirstReading, PayloadReader, PutError, ReadError};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
 pub use space::Booking;
 pub use upload::{Stored, Upload};
-pub use vault::{Porter, Vault, VaultFault, VaultUsage};
+pub use vault::{Porter, Vault, VaultError, VaultUsage};
 pub use writer::Writer;
 pub use writer::queue::{Reply, Room};
 
@@ -354,7 +354,7 @@ impl Store {
     }
 
     /// How often the store failed since the start, and how often it was opened again.
-    pub fn faults(&self) -> (u64, u64) {
+    pub fn error_counts(&self) -> (u64, u64) {
         self.shared.database.health().counts()
     }
 
@@ -410,7 +410,7 @@ impl Store {
     }
 
     /// A page of blobs.
-    pub fn list(&self, query: &ListQuery) -> Result<ListPage, ListFault> {
+    pub fn list(&self, query: &ListQuery) -> Result<ListPage, ListError> {
         reading(|| Ok(list::page(&self.shared, query)))?
     }
 
@@ -422,13 +422,13 @@ impl Store {
 
     /// Takes a small payload from a peer. It is durable when this returns, unless no record claims it. Like an upload,
     /// it fails with [`io::ErrorKind::StorageFull`] if it would touch the reserve.
-    pub async fn put_verified(&self, hash: ContentHash, bytes: Bytes) -> Result<(), PutFault> {
+    pub async fn put_verified(&self, hash: ContentHash, bytes: Bytes) -> Result<(), PutError> {
         if bytes.len() > INLINE_MAX {
-            return Err(PutFault::TooLarge);
+            return Err(PutError::TooLarge);
         }
         if ContentHash::of(&bytes) != hash {
             self.shared.traffic.lock().wrong += bytes.len() as u64;
-            return Err(PutFault::WrongBytes);
+            return Err(PutError::WrongBytes);
         }
         let size = bytes.len() as u64;
         if gossip_cdn_protocol::Store::holds(self, hash)? {
@@ -557,9 +557,9 @@ impl Shared {
     }
 }
 
-/// Reads the database. redb may panic on a damaged page, and that becomes a fault like any other.
+/// Reads the database. redb may panic on a damaged page, and that becomes an error like any other.
 fn reading<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<T, StoreFault> {
-    unless_damaged(read).map_err(fault)
+    unless_damaged(read).map_err(store_error)
 }
 
 /// The same, with an error of redb.
@@ -568,8 +568,8 @@ fn unless_damaged<T>(act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error>
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(damaged)
 }
 
-/// Turns an error of redb into a fault.
-fn fault(error: Error) -> StoreFault {
+/// Converts an error of redb.
+fn store_error(error: Error) -> StoreFault {
     StoreFault(error.to_string())
 }
 
@@ -656,7 +656,7 @@ mod tests {
         let (store, writer) = Store::open(dir.path(), Options { reserve: Reserve::Bytes(u64::MAX / 2), ..fixture::options() }).unwrap();
         let writer = fixture::start(writer);
         let refused = store.put_verified(ContentHash::of(b"right"), Bytes::from_static(b"right")).await;
-        assert!(matches!(refused, Err(PutFault::Local(error)) if error.kind() == io::ErrorKind::StorageFull));
+        assert!(matches!(refused, Err(PutError::Local(error)) if error.kind() == io::ErrorKind::StorageFull));
         store.close();
         writer.join().unwrap().unwrap();
     }
@@ -667,9 +667,9 @@ mod tests {
         let record = write(&Record::default(), 1, 5, content(b"right", None));
         fixture.persist(&[(blob(1), &record)]).await;
         let hash = ContentHash::of(b"right");
-        assert!(matches!(fixture.store.put_verified(hash, Bytes::from_static(b"wrong")).await, Err(PutFault::WrongBytes)));
+        assert!(matches!(fixture.store.put_verified(hash, Bytes::from_static(b"wrong")).await, Err(PutError::WrongBytes)));
         let large = noise(INLINE_MAX + 1, 1);
-        assert!(matches!(fixture.store.put_verified(ContentHash::of(&large), large.into()).await, Err(PutFault::TooLarge)));
+        assert!(matches!(fixture.store.put_verified(ContentHash::of(&large), large.into()).await, Err(PutError::TooLarge)));
         assert!(!fixture.store.holds(hash).unwrap());
         fixture.store.put_verified(hash, Bytes::from_static(b"right")).await.unwrap();
         let fixture = fixture.after_a_crash();

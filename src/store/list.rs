@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::tables::indexes::{self, WORDS, folded, indexed_names};
 use super::tables::{self, StampBytes, StoreTable};
 use super::view::View;
-use super::{Shared, fault};
+use super::{Shared, store_error};
 
 /// The order in which blobs are listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -67,10 +67,10 @@ pub struct ListPage {
 
 /// Why there is no page.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ListFault {
+pub enum ListError {
     /// The cursor does not belong to a list in this order.
     #[error("the cursor does not belong to this list")]
-    BadCursor,
+    InvalidCursor,
     /// No index serves this query.
     #[error("a search by name must be sorted by name, and deleted blobs and conflicts can only be sorted by newest first")]
     NoIndex,
@@ -79,9 +79,9 @@ pub enum ListFault {
     Store(#[from] StoreFault),
 }
 
-impl From<Error> for ListFault {
+impl From<Error> for ListError {
     fn from(error: Error) -> Self {
-        Self::Store(fault(error))
+        Self::Store(store_error(error))
     }
 }
 
@@ -96,7 +96,7 @@ enum Index {
 }
 
 impl Index {
-    fn of(query: &ListQuery) -> Result<Self, ListFault> {
+    fn of(query: &ListQuery) -> Result<Self, ListError> {
         match (query.which, query.order, &query.name) {
             (Which::Live, Order::Newest, None) => Ok(Self::Newest),
             (Which::Live, Order::Id, None) => Ok(Self::Id),
@@ -105,12 +105,12 @@ impl Index {
             (Which::Conflicts, Order::Newest, None) => Ok(Self::Conflicts),
             (Which::Live, Order::Newest | Order::Id, Some(_))
             | (Which::Deleted | Which::Conflicts, Order::Newest, Some(_))
-            | (Which::Deleted | Which::Conflicts, Order::Name | Order::Id, _) => Err(ListFault::NoIndex),
+            | (Which::Deleted | Which::Conflicts, Order::Name | Order::Id, _) => Err(ListError::NoIndex),
         }
     }
 
     /// The next places after that key, at most `count`. `search` is folded, and only for names.
-    fn places(self, view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListFault> {
+    fn places(self, view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListError> {
         match self {
             Self::Newest => by_stamp(view, tables::NEWEST, after, count),
             Self::Tombstones => by_stamp(view, tables::TOMBSTONES, after, count),
@@ -137,11 +137,11 @@ impl Index {
     }
 
     /// The key behind a cursor of this index.
-    fn key(self, cursor: &str) -> Result<Vec<u8>, ListFault> {
-        let bytes = URL_SAFE_NO_PAD.decode(cursor).map_err(|_| ListFault::BadCursor)?;
+    fn key(self, cursor: &str) -> Result<Vec<u8>, ListError> {
+        let bytes = URL_SAFE_NO_PAD.decode(cursor).map_err(|_| ListError::InvalidCursor)?;
         match bytes.split_first() {
             Some((letter, key)) if *letter == self.letter() => Ok(key.to_vec()),
-            Some(_) | None => Err(ListFault::BadCursor),
+            Some(_) | None => Err(ListError::InvalidCursor),
         }
     }
 }
@@ -150,7 +150,7 @@ impl Index {
 type ListPlace = (Vec<u8>, BlobId);
 
 /// Reads a page.
-pub(super) fn page(shared: &Shared, query: &ListQuery) -> Result<ListPage, ListFault> {
+pub(super) fn page(shared: &Shared, query: &ListQuery) -> Result<ListPage, ListError> {
     let index = Index::of(query)?;
     let mut after = query.after.as_deref().map(|cursor| index.key(cursor)).transpose()?;
     let (view, limit) = (shared.view()?, query.limit.max(1));
@@ -179,14 +179,14 @@ fn by_stamp(
     table: StoreTable<&'static StampBytes, ()>,
     after: Option<Vec<u8>>,
     count: usize,
-) -> Result<Vec<ListPlace>, ListFault> {
+) -> Result<Vec<ListPlace>, ListError> {
     let before: Option<StampBytes> = exactly(after)?;
     let end = before.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
     let place = |key: &StampBytes| (key.to_vec(), tables::stamp_blob(key));
     view.range_back(table, (Bound::Unbounded, end))?.take(count).map(|row| Ok(place(row?.0.value()))).collect()
 }
 
-fn by_id(view: &View, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListFault> {
+fn by_id(view: &View, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListError> {
     let after: Option<[u8; 16]> = exactly(after)?;
     let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
     let place = |id: &[u8; 16]| (id.to_vec(), BlobId(Uuid::from_bytes(*id)));
@@ -194,9 +194,9 @@ fn by_id(view: &View, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPl
 }
 
 /// Names that begin with `search`, then names with a further word that does; without a search all names.
-fn by_name(view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListFault> {
+fn by_name(view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListError> {
     if after.as_deref().is_some_and(|after| indexes::name_and_blob(after).is_none()) {
-        return Err(ListFault::BadCursor);
+        return Err(ListError::InvalidCursor);
     }
     let (names, words, mark) = (search.to_owned(), format!("{WORDS}{search}"), WORDS.to_string());
     let mut places = Vec::new();
@@ -226,8 +226,8 @@ fn is_first(cursor: &[u8], search: &str, record: &Record) -> bool {
     first.is_some_and(|first| indexes::name_and_blob(cursor).is_some_and(|(name, _)| name == first.as_bytes()))
 }
 
-fn exactly<const N: usize>(key: Option<Vec<u8>>) -> Result<Option<[u8; N]>, ListFault> {
-    key.map(|key| key.try_into().map_err(|_| ListFault::BadCursor)).transpose()
+fn exactly<const N: usize>(key: Option<Vec<u8>>) -> Result<Option<[u8; N]>, ListError> {
+    key.map(|key| key.try_into().map_err(|_| ListError::InvalidCursor)).transpose()
 }
 
 #[cfg(test)]
@@ -356,7 +356,7 @@ mod tests {
         fixture.persist(&[(blob(3), &write(&versions(3), 1, 900, content(&[4], None)))]).await;
         assert_eq!(walk(&fixture, &conflicts), [2, 1]);
         assert_eq!(fixture.store.usage().conflicts, 2);
-        assert_eq!(fixture.store.list(&ListQuery { which: Which::Conflicts, ..query(Order::Id) }), Err(ListFault::NoIndex));
+        assert_eq!(fixture.store.list(&ListQuery { which: Which::Conflicts, ..query(Order::Id) }), Err(ListError::NoIndex));
     }
 
     #[tokio::test]
@@ -364,12 +364,12 @@ mod tests {
         let fixture = seven_blobs().await;
         let next = |order| fixture.store.list(&ListQuery { limit: 2, ..query(order) }).unwrap().next;
         let after = |order, cursor| fixture.store.list(&ListQuery { after: cursor, ..query(order) });
-        assert_eq!(after(Order::Id, next(Order::Newest)), Err(ListFault::BadCursor));
-        assert_eq!(after(Order::Newest, next(Order::Name)), Err(ListFault::BadCursor));
+        assert_eq!(after(Order::Id, next(Order::Newest)), Err(ListError::InvalidCursor));
+        assert_eq!(after(Order::Newest, next(Order::Name)), Err(ListError::InvalidCursor));
         let page = after(Order::Id, next(Order::Id)).unwrap();
         assert_eq!((page.entries.len(), page.next), (5, None));
-        assert_eq!(fixture.store.list(&ListQuery { name: Some("b".into()), ..query(Order::Id) }), Err(ListFault::NoIndex));
-        assert_eq!(fixture.store.list(&ListQuery { which: Which::Deleted, ..query(Order::Name) }), Err(ListFault::NoIndex));
+        assert_eq!(fixture.store.list(&ListQuery { name: Some("b".into()), ..query(Order::Id) }), Err(ListError::NoIndex));
+        assert_eq!(fixture.store.list(&ListQuery { which: Which::Deleted, ..query(Order::Name) }), Err(ListError::NoIndex));
     }
 
     #[test]
@@ -382,7 +382,7 @@ mod tests {
                 let others = [Which::Deleted, Which::Conflicts].map(|which| ListQuery { which, ..query(Order::Newest) });
                 for query in live.into_iter().chain(others) {
                     let answer = fixture.store.list(&ListQuery { after: Some(after.clone()), ..query });
-                    let refused = answer == Err(ListFault::BadCursor);
+                    let refused = answer == Err(ListError::InvalidCursor);
                     let harmless = answer.is_ok_and(|page| page.entries.is_empty() && page.next.is_none());
                     prop_assert!(harmless || refused);
                 }

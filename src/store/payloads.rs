@@ -62,7 +62,7 @@ impl PayloadReader {
 
 /// Why bytes cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadFault {
+pub enum ReadError {
     /// The bytes are not those of the payload. It is missing now, and has to come from another node.
     #[error("the local copy is corrupt")]
     Damaged,
@@ -126,7 +126,7 @@ impl FirstReading {
     }
 
     /// Reads `length` bytes from `offset` on, and checks that they are the payload's. Blocks.
-    pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadFault> {
+    pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadError> {
         let end = offset.saturating_add(length as u64);
         if end > self.size || length == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is empty or outside the payload").into());
@@ -145,7 +145,7 @@ impl FirstReading {
             if let Some(shared) = self.shared.upgrade().filter(|_| is_damaged) {
                 shared.note_damage(self.hash, self.medium.evidence());
             }
-            return Err(if is_damaged { ReadFault::Damaged } else { error.into() });
+            return Err(if is_damaged { ReadError::Damaged } else { error.into() });
         }
         if !self.is_from_vault()
             && self.groups.add(groups)
@@ -177,7 +177,7 @@ fn is_damage(error: &io::Error) -> bool {
 
 /// Why a payload from a peer was not stored.
 #[derive(Debug, thiserror::Error)]
-pub enum PutFault {
+pub enum PutError {
     /// Its bytes do not match the hash: the sender misbehaves.
     #[error("the bytes do not match the hash")]
     WrongBytes,
@@ -378,7 +378,7 @@ mod tests {
             assert_eq!(first.read(range.start as u64, range.len()).unwrap(), bytes[range]);
         }
         for (start, length) in [(0, 0), (0, bytes.len() + 1), (u64::MAX, 1)] {
-            assert!(matches!(first.read(start, length), Err(ReadFault::Local(_))));
+            assert!(matches!(first.read(start, length), Err(ReadError::Local(_))));
         }
         // The disk changes behind the store's back. Groups that were read before are not checked again.
         flip(&fixture.store.shared.folder.payload(hash), 6 * GROUP as u64);
@@ -398,7 +398,7 @@ mod tests {
         let (fixture, hash) = restarted(&bytes, spoil).await;
         let first = first_reading(&fixture, hash);
         assert_eq!(first.read(0, 5 * GROUP).unwrap(), bytes[..5 * GROUP]);
-        assert!(matches!(first.read(4 * GROUP as u64, 2 * GROUP), Err(ReadFault::Damaged)));
+        assert!(matches!(first.read(4 * GROUP as u64, 2 * GROUP), Err(ReadError::Damaged)));
         assert_missing(&fixture, hash).await;
         assert!(fixture.files("payloads").is_empty());
         // The payload is still missing after a restart.
@@ -440,7 +440,7 @@ mod tests {
         for offset in [0, 64, 5 * 64] {
             let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.outboard(hash), offset)).await;
             assert!(
-                matches!(first_reading(&fixture, hash).read(0, bytes.len()), Err(ReadFault::Damaged)),
+                matches!(first_reading(&fixture, hash).read(0, bytes.len()), Err(ReadError::Damaged)),
                 "without its tree nothing is sure"
             );
             assert_missing(&fixture, hash).await;
@@ -455,7 +455,7 @@ mod tests {
         assert!(matches!(fixture.store.payload(hash).unwrap(), Some(PayloadReader::File { .. })), "all of it was read");
         for offset in [0, 7 * GROUP as u64, 10 * GROUP as u64 + 4] {
             let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), offset)).await;
-            assert!(matches!(first_reading(&fixture, hash).read(5 * GROUP as u64, 1), Err(ReadFault::Damaged)));
+            assert!(matches!(first_reading(&fixture, hash).read(5 * GROUP as u64, 1), Err(ReadError::Damaged)));
             assert_missing(&fixture, hash).await;
         }
     }
@@ -509,14 +509,14 @@ mod tests {
         let first = first_reading(&fixture, hash);
         // A client uploads the same bytes before the damage is found. The damage concerns the old file.
         let stored = fixture.upload(&bytes).await;
-        assert!(matches!(first.read(0, 1), Err(ReadFault::Damaged)));
+        assert!(matches!(first.read(0, 1), Err(ReadError::Damaged)));
         fixture.drain().await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes) && fixture.store.usage().damaged == 0);
         drop(stored);
         // While the payload is pinned, nothing is unlinked.
         let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.payload(hash), 7)).await;
         let pin = super::super::Pin::new(&fixture.store.shared, hash);
-        assert!(matches!(first_reading(&fixture, hash).read(0, 1), Err(ReadFault::Damaged)));
+        assert!(matches!(first_reading(&fixture, hash).read(0, 1), Err(ReadError::Damaged)));
         assert_missing(&fixture, hash).await;
         assert_eq!(fixture.files("payloads").len(), 1);
         drop(fixture.upload(&bytes).await);

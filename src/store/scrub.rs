@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{ReadFault, Store};
+use crate::{ReadError, Store};
 
 pub use inspection::ScrubState;
 use inspection::{Inspection, Steps};
@@ -31,7 +31,7 @@ const EACH: u64 = 4096;
 const BURST: u64 = 2 << 20;
 /// How often the progress of a scrub is written to the disk.
 const KEPT_EVERY: Duration = Duration::from_secs(30);
-/// Pause after a fault of the store.
+/// Pause after an error of the store.
 const AGAIN: Duration = Duration::from_secs(30);
 /// How often to ask the wall clock whether a scrub is due: the clock may be set.
 const LOOK: Duration = Duration::from_secs(600);
@@ -97,8 +97,8 @@ impl Scrubber {
     /// store is open again.
     pub async fn run(mut self) {
         loop {
-            let Err(fault) = self.work().await;
-            tracing::debug!(%fault, "the scrub is paused until the store recovers");
+            let Err(error) = self.work().await;
+            tracing::debug!(%error, "the scrub is paused until the store recovers");
             sleep(AGAIN).await;
         }
     }
@@ -148,7 +148,7 @@ impl Scrubber {
                 Ok(Inspection::Gone) => {}
                 Ok(Inspection::Begun(steps)) => self.look(steps).await?,
                 // Perhaps the next scrub can open the file.
-                Err(fault) => tracing::warn!(%hash, %fault, "the scrub cannot open a payload and skips it"),
+                Err(error) => tracing::warn!(%hash, %error, "the scrub cannot open a payload and skips it"),
             }
             {
                 let mut state = self.scrub.state.lock();
@@ -177,11 +177,11 @@ impl Scrubber {
             match result {
                 Ok(0) => return Ok(()),
                 Ok(bytes) => self.looked_at(bytes).await,
-                Err(ReadFault::Damaged) => {
+                Err(ReadError::Damaged) => {
                     self.scrub.state.lock().bad += 1;
                     return Ok(());
                 }
-                Err(ReadFault::Local(error)) => {
+                Err(ReadError::Local(error)) => {
                     tracing::warn!(%error, "the scrub cannot read a payload to its end and skips it");
                     return Ok(());
                 }
@@ -222,7 +222,7 @@ impl Scrubber {
     }
 }
 
-/// The fault for a check that panicked: the store cannot be trusted with more.
+/// The error for a check that panicked: the store cannot be trusted with more.
 fn broken(error: tokio::task::JoinError) -> StoreFault {
     StoreFault(error.to_string())
 }

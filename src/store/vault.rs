@@ -57,7 +57,7 @@ pub trait Vault: Send + Sync {
 
 /// Why a node cannot use its vault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum VaultFault {
+pub enum VaultError {
     /// A request failed.
     #[error("{0}")]
     Failed(String),
@@ -72,7 +72,7 @@ pub enum VaultFault {
     Unmarked,
 }
 
-impl From<io::Error> for VaultFault {
+impl From<io::Error> for VaultError {
     fn from(error: io::Error) -> Self {
         Self::Failed(error.to_string())
     }
@@ -125,9 +125,9 @@ pub(crate) enum VaultChange {
 pub(crate) struct VaultLink {
     objects: Arc<dyn Vault>,
     /// The node that the marker named at the last look.
-    marked: Mutex<Result<NodeId, VaultFault>>,
+    marked: Mutex<Result<NodeId, VaultError>>,
     /// Why the porter's last round of sending and deleting failed.
-    stuck: Mutex<Option<VaultFault>>,
+    stuck: Mutex<Option<VaultError>>,
     /// The sizes of objects that clients have read, at most [`MAX_RECALLS`].
     recalls: Mutex<BTreeMap<ObjectName, u64>>,
 }
@@ -135,39 +135,39 @@ pub(crate) struct VaultLink {
 impl VaultLink {
     /// Whether the marker was gone or another node's at the last answer. A spare file may be the only copy then.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(*self.marked.lock(), Err(VaultFault::Unmarked | VaultFault::Foreign(..)))
+        matches!(*self.marked.lock(), Err(VaultError::Unmarked | VaultError::Foreign(..)))
     }
 
     /// Reads the marker, and remembers the result. Blocks.
-    fn look(&self, me: NodeId) -> Result<(), VaultFault> {
+    fn look(&self, me: NodeId) -> Result<(), VaultError> {
         let read = || {
-            let size = self.objects.size(MARKER)?.ok_or(VaultFault::Unmarked)?;
+            let size = self.objects.size(MARKER)?.ok_or(VaultError::Unmarked)?;
             let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER))?;
             let named = text.trim_ascii().escape_ascii().to_string();
-            if named == me.to_string() { Ok(me) } else { Err(VaultFault::Foreign(named, me)) }
+            if named == me.to_string() { Ok(me) } else { Err(VaultError::Foreign(named, me)) }
         };
         let found = read();
-        if !(self.is_lost() && matches!(found, Err(VaultFault::Failed(_)))) {
+        if !(self.is_lost() && matches!(found, Err(VaultError::Failed(_)))) {
             self.marked.lock().clone_from(&found);
         }
         found.map(drop)
     }
 
     /// The vault, if the last look allows its use. So readers fail at once while it is away, and hold no threads.
-    fn usable(&self, me: NodeId) -> Result<&dyn Vault, VaultFault> {
+    fn usable(&self, me: NodeId) -> Result<&dyn Vault, VaultError> {
         let named = self.marked.lock().clone()?;
-        if named == me { Ok(&*self.objects) } else { Err(VaultFault::Foreign(named.to_string(), me)) }
+        if named == me { Ok(&*self.objects) } else { Err(VaultError::Foreign(named.to_string(), me)) }
     }
 
     /// Checks the marker at a start. Only a folder that is new to vaults writes one, or needs an answer. Blocks.
-    fn claim(&self, me: NodeId, is_new: bool) -> Result<(), VaultFault> {
+    fn claim(&self, me: NodeId, is_new: bool) -> Result<(), VaultError> {
         match self.look(me) {
-            Err(VaultFault::Unmarked) if is_new => {
+            Err(VaultError::Unmarked) if is_new => {
                 let id = Bytes::from(me.to_string());
                 self.objects.write(MARKER, id.len() as u64, &|_| Ok(id.clone()))?;
                 self.look(me)
             }
-            Err(VaultFault::Failed(_)) if !is_new => Ok(()),
+            Err(VaultError::Failed(_)) if !is_new => Ok(()),
             looked => looked,
         }
     }
@@ -175,8 +175,8 @@ impl VaultLink {
 
 impl Store {
     /// Gives the store its vault, before anything reads payloads. The folder needs this vault from then on.
-    pub async fn attach(&self, objects: Arc<dyn Vault>) -> Result<Porter, VaultFault> {
-        let marked = Mutex::new(Err(VaultFault::Failed("the ownership marker has not been read yet".into())));
+    pub async fn attach(&self, objects: Arc<dyn Vault>) -> Result<Porter, VaultError> {
+        let marked = Mutex::new(Err(VaultError::Failed("the ownership marker has not been read yet".into())));
         let link = Arc::new(VaultLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
         let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().vault.is_none());
         spawn_blocking(move || claiming.claim(me, is_new)).await.map_err(io::Error::other)??;
@@ -187,7 +187,7 @@ impl Store {
     }
 
     /// What is wrong with the vault at the moment.
-    pub fn vault_fault(&self) -> Option<VaultFault> {
+    pub fn vault_error(&self) -> Option<VaultError> {
         let link = self.shared.vault.get()?;
         link.usable(self.identity().id).err().or_else(|| link.stuck.lock().clone())
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use gossip_cdn_protocol::StoreFault;
 use tokio::sync::mpsc;
 
-use super::{Shared, fault, unless_damaged};
+use super::{Shared, store_error, unless_damaged};
 use committer::{Committer, unlink};
 use queue::{Request, answer};
 
@@ -41,21 +41,21 @@ impl Writer {
     /// Writes until [`super::Store::close`] is called and the queue is empty. Blocks: give it a thread of its own.
     pub fn run(mut self) -> Result<(), StoreFault> {
         while let Some(first) = self.held.take().or_else(|| self.requests.blocking_recv()) {
-            let failed = self.committer.fault.clone();
+            let failed = self.committer.error.clone();
             if let Request::Reopen(_) = first {
                 let reopened = self.committer.reopen();
                 answer(first, reopened);
-            } else if let Some(fault) = failed {
+            } else if let Some(error) = failed {
                 let weight = first.weight();
-                answer(first, Err(fault));
+                answer(first, Err(error));
                 self.shared.queue.tell(weight);
             } else {
                 let batch = self.gather(first);
                 self.write(batch);
             }
         }
-        // After a fault the rows stay in the journal, where the next opening finds them.
-        if self.committer.fault.is_some() { Ok(()) } else { unless_damaged(|| self.committer.checkpoint()).map_err(fault) }
+        // After an error the rows stay in the journal, where the next opening finds them.
+        if self.committer.error.is_some() { Ok(()) } else { unless_damaged(|| self.committer.checkpoint()).map_err(store_error) }
     }
 
     /// Collects queued requests, as many as fit into one batch.
@@ -80,7 +80,7 @@ impl Writer {
         let cache = |usage: &super::Usage| (usage.cached, usage.vault.map(|vault| vault.spare_bytes));
         let cached = cache(&self.shared.usage.lock());
         let outcome = self.committer.write(batch, released, &noted);
-        // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: a fault would spare
+        // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: an error would spare
         // the condemned payloads, and they could be stored again before they are unlinked.
         self.shared.queue.tell(weight);
         outcome.iter().for_each(|outcome| unlink(&self.shared, outcome));
@@ -211,18 +211,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_is_not_written_behind_a_fault_that_somebody_else_met() {
+    async fn a_batch_is_not_written_after_an_earlier_error() {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut writer) = Store::open(dir.path(), options()).unwrap();
         join(&store, &mut writer).await;
         let mut durable = store.persist(kept(1)).await;
         let head = writer.requests.try_recv().unwrap();
         let batch = writer.gather(head);
-        let fault = StoreFault("it is broken".to_owned());
-        writer.committer.fault = Some(fault.clone());
+        let error = StoreFault("it is broken".to_owned());
+        writer.committer.error = Some(error.clone());
         let before = writer.committer.journal.sequence();
         writer.write(batch);
-        assert_eq!((durable.try_recv(), writer.committer.journal.sequence()), (Ok(Err(fault)), before));
+        assert_eq!((durable.try_recv(), writer.committer.journal.sequence()), (Ok(Err(error)), before));
     }
 
     /// One request has records, a message and the decision of a conditional write. After a crash all of it is there or
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_fault_fails_its_batch_and_everything_behind_it() {
+    async fn an_error_fails_its_batch_and_everything_behind_it() {
         let dir = tempfile::tempdir().unwrap();
         let (store, writer) = Store::open(dir.path(), options()).unwrap();
         let transaction = store.shared.database.begin_write().unwrap();
@@ -389,7 +389,7 @@ mod tests {
     async fn a_payload_goes_with_its_record_whoever_lets_go_of_it() {
         for size in [10, 300_000] {
             let Uploaded { dir: _dir, store, mut writer, bytes, stored, record, durable } = uploaded(size).await;
-            // As after a fault that ended the core: nothing waits for the write any more.
+            // As after an error that ended the core: nothing waits for the write any more.
             drop(stored);
             drop(durable);
             let head = writer.requests.try_recv().unwrap();

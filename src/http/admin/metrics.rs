@@ -58,7 +58,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("cache_bytes", "Bytes of cached payloads, which may be evicted", usage.cached_bytes),
         ("space_bytes", "Capacity of this node for payloads, in bytes", service.store.space().given),
         ("object_store_unsent_bytes", "Bytes waiting to be uploaded to the object store", usage.vault.unwrap_or_default().unsent_bytes),
-        ("object_store_failing", "Whether requests to the object store fail", service.store.vault_fault().is_some().into()),
+        ("object_store_failing", "Whether requests to the object store fail", service.store.vault_error().is_some().into()),
         ("payloads_short", "Under-replicated payloads that this node keeps or should keep", placement.short as u64),
         ("payloads_open", "Payloads in the repair queue: to be fetched, handed off or counted again", placement.open as u64),
         ("payloads_damaged", "Payloads that are missing because their copy here was damaged", usage.damaged),
@@ -90,7 +90,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
 /// The counters of the core and the store.
 fn counters(registry: &mut Registry, service: &Service, status: &Status) {
     let DamageCounts { payloads, replaced, records } = service.store.damage();
-    let (faults, reopenings) = service.store.faults();
+    let (faults, reopenings) = service.store.error_counts();
     let of_store = [
         ("commits", "Commits to the disk, each with an fsync", service.store.commits()),
         ("store_faults", "Times that the store failed because of the disk", faults),

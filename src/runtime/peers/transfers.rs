@@ -29,7 +29,7 @@ use gossip_cdn_protocol::io::{Fetch, FetchFault, Target, TransferId};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::wire::{Envelope, PayloadRequest, PayloadsRequest};
-use gossip_cdn_store::{Next, Part, PutFault, ReceiveFault, Store};
+use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
@@ -316,12 +316,12 @@ async fn fetch_part(
     drop(pieces);
     match receiving.await.map_err(|_| FetchFault::Local)? {
         Ok(()) => Ok(()),
-        Err(ReceiveFault::WrongBytes) => Err(FetchFault::WrongBytes.into()),
-        Err(ReceiveFault::TakenOver) => Err(PartError::Lost),
-        Err(ReceiveFault::Ended) if part.is_lost() => Err(PartError::Lost),
-        Err(ReceiveFault::Ended) if silent => Err(FetchFault::Unreachable.into()),
-        Err(ReceiveFault::Ended) => Err(FetchFault::ShortBody.into()),
-        Err(ReceiveFault::Local(fault)) => Err(local(missing, &fault).into()),
+        Err(ReceiveError::WrongBytes) => Err(FetchFault::WrongBytes.into()),
+        Err(ReceiveError::TakenOver) => Err(PartError::Lost),
+        Err(ReceiveError::Ended) if part.is_lost() => Err(PartError::Lost),
+        Err(ReceiveError::Ended) if silent => Err(FetchFault::Unreachable.into()),
+        Err(ReceiveError::Ended) => Err(FetchFault::ShortBody.into()),
+        Err(ReceiveError::Local(fault)) => Err(local(missing, &fault).into()),
     }
 }
 
@@ -367,8 +367,8 @@ async fn fetch_small(client: &Client, store: &Store, head: &Envelope<()>, holder
             None => Err(cut),
             Some(None) => Err(FetchFault::Absent),
             Some(Some(bytes)) => store.put_verified(*hash, bytes).await.map_err(|fault| match fault {
-                PutFault::WrongBytes => FetchFault::WrongBytes,
-                fault @ (PutFault::TooLarge | PutFault::Incomplete | PutFault::Local(_) | PutFault::Store(_)) => {
+                PutError::WrongBytes => FetchFault::WrongBytes,
+                fault @ (PutError::TooLarge | PutError::Incomplete | PutError::Local(_) | PutError::Store(_)) => {
                     tracing::error!(%hash, "cannot store a payload: {fault}");
                     FetchFault::Local
                 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreFault};
-use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadFault};
+use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -123,14 +123,14 @@ impl Wanted {
             return Ok(true);
         }
         let (reading, is_from_vault) = (reading.clone(), reading.is_from_vault());
-        match spawn_blocking(move || reading.read(from, 1)).await.unwrap_or(Err(ReadFault::Damaged)) {
+        match spawn_blocking(move || reading.read(from, 1)).await.unwrap_or(Err(ReadError::Damaged)) {
             Ok(_) => Ok(true),
-            Err(ReadFault::Damaged) => Ok(false),
-            Err(ReadFault::Local(error)) if is_from_vault => {
+            Err(ReadError::Damaged) => Ok(false),
+            Err(ReadError::Local(error)) if is_from_vault => {
                 tracing::debug!(%error, "the object store did not send a payload");
                 Err(Error::VaultAway)
             }
-            Err(ReadFault::Local(error)) => Err(StoreFault(error.to_string()).into()),
+            Err(ReadError::Local(error)) => Err(StoreFault(error.to_string()).into()),
         }
     }
 

@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use super::buffers::Buffer;
 use super::open::Wanted;
 use gossip_cdn_runtime::peers::Relay;
-use gossip_cdn_store::{Arriving, FirstReading, ReadFault, read_at_hand};
+use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_at_hand};
 
 /// The first chunk of a body.
 const FIRST_CHUNK: u64 = 64 << 10;
@@ -79,11 +79,11 @@ impl Reader {
                     let (reading, wanted) = (reading.clone(), wanted.clone());
                     match checked(reading, self.offset, self.length(self.end)?).await {
                         Ok(bytes) => break bytes,
-                        Err(ReadFault::Damaged) => {
+                        Err(ReadError::Damaged) => {
                             let nowhere = |_| io::Error::other("the payload is damaged here, and no other node sends it");
                             self.source = wanted.fetch(self.offset).await.map_err(nowhere)?;
                         }
-                        Err(ReadFault::Local(error)) => return Err(error),
+                        Err(ReadError::Local(error)) => return Err(error),
                     }
                     continue;
                 }
@@ -115,7 +115,7 @@ impl Reader {
     }
 }
 
-async fn checked(reading: FirstReading, offset: u64, length: usize) -> Result<Bytes, ReadFault> {
+async fn checked(reading: FirstReading, offset: u64, length: usize) -> Result<Bytes, ReadError> {
     spawn_blocking(move || reading.read(offset, length)).await.map_err(io::Error::other)?
 }
 

@@ -36,19 +36,19 @@ fn is_full(error: &io::Error) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     ailment: watch::Sender<Option<Ailment>>,
-    /// Faults since the start.
-    faults: AtomicU64,
+    /// Errors since the start.
+    errors: AtomicU64,
     reopenings: AtomicU64,
 }
 
 impl Health {
-    /// Reports a fault.
+    /// Reports an error.
     pub(crate) fn ail(&self, ailment: Ailment) {
         self.ailment.send_if_modified(|known| {
             let is_first = known.is_none();
             if is_first {
                 tracing::error!("the store is degraded: {}; reads still work, but writes fail until it is reopened", ailment.why);
-                self.faults.fetch_add(1, Ordering::Relaxed);
+                self.errors.fetch_add(1, Ordering::Relaxed);
                 *known = Some(ailment);
             }
             is_first
@@ -77,6 +77,6 @@ impl Health {
 
     /// How often the store failed, and how often it was reopened.
     pub(crate) fn counts(&self) -> (u64, u64) {
-        (self.faults.load(Ordering::Relaxed), self.reopenings.load(Ordering::Relaxed))
+        (self.errors.load(Ordering::Relaxed), self.reopenings.load(Ordering::Relaxed))
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::payloads::damage::Evidence;
 use crate::payloads::medium::Medium;
 use crate::payloads::verified::Groups;
-use crate::payloads::{self, FirstReading, PayloadReader, ReadFault};
+use crate::payloads::{self, FirstReading, PayloadReader, ReadError};
 use crate::tables::rows;
 use crate::writer::queue::Request;
 use crate::{Store, reading, tables};
@@ -63,7 +63,7 @@ pub struct Steps {
 
 impl Steps {
     /// Checks the next bytes and returns how many they were; 0 at the end. Blocks.
-    pub fn step(&mut self) -> Result<u64, ReadFault> {
+    pub fn step(&mut self) -> Result<u64, ReadError> {
         let length = STEP.min(self.reading.size() - self.offset);
         if length > 0 {
             self.reading.read(self.offset, usize::try_from(length).map_err(std::io::Error::other)?)?;

@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(fixture.bytes(ContentHash::of(&bytes(1))), None);
     }
 
-    /// Checks that what a store returns for a blob and its bytes is right. It may also return nothing, or a fault.
+    /// Checks that what a store returns for a blob and its bytes is right. It may also return nothing, or an error.
     fn assert_nothing_wrong(store: &Store, expected: &[Record]) {
         for (n, record) in (0..).zip(expected) {
             let Ok(Some(mut found)) = store.blob(blob(n)) else { continue };

@@ -49,10 +49,10 @@ impl Porter {
         let mut was_well = true;
         loop {
             let looked = self.look().await;
-            let fault = self.store.vault_fault();
-            match (&fault, std::mem::replace(&mut was_well, fault.is_none())) {
-                (Some(fault), true) => {
-                    tracing::error!(%fault, "requests to the object store are failing; new payloads stay on the local disk until it recovers")
+            let error = self.store.vault_error();
+            match (&error, std::mem::replace(&mut was_well, error.is_none())) {
+                (Some(error), true) => {
+                    tracing::error!(%error, "requests to the object store are failing; new payloads stay on the local disk until it recovers")
                 }
                 (None, false) => tracing::info!("the object store has recovered"),
                 (Some(_), false) | (None, true) => {}

@@ -129,7 +129,7 @@ async fn a_vault_that_is_away_or_seems_empty_confirms_nothing_and_loses_nothing(
         assert!(!scene.fixture.store.is_whole(scene.hash));
         scene.fixture.drain().await;
     }
-    assert_eq!(scene.fixture.store.vault_fault(), Some(VaultFault::Unmarked));
+    assert_eq!(scene.fixture.store.vault_error(), Some(VaultError::Unmarked));
     *scene.vault.objects.lock() = objects;
     scene.porter.look().await.unwrap();
     assert!(scene.reads());

@@ -57,7 +57,7 @@ impl Checkpoint {
 
 impl Drop for Checkpoint {
     fn drop(&mut self) {
-        // The next opening meets the fault, if there is one.
+        // The next opening meets the error, if there is one.
         self.thread.take().map(join).transpose().ok();
     }
 }

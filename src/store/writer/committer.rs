@@ -24,21 +24,21 @@ use super::queue::{Request, answer};
 use crate::database::health::Ailment;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
-use crate::{Identity, Shared, fault, opening, tables, unless_damaged};
+use crate::{Identity, Shared, opening, store_error, tables, unless_damaged};
 
 /// Writes the journal, and moves its rows into the tables.
 pub(crate) struct Committer {
     shared: Arc<Shared>,
     pub(crate) journal: Journal,
-    /// The fault after which nothing is written any more.
-    pub(crate) fault: Option<StoreFault>,
+    /// The error after which nothing is written any more.
+    pub(crate) error: Option<StoreFault>,
     checkpoint: Option<Checkpoint>,
 }
 
 impl Committer {
     /// Continues at the end of the journal.
     pub(crate) fn new(shared: Arc<Shared>, journal: Journal) -> Self {
-        Self { shared, journal, fault: None, checkpoint: None }
+        Self { shared, journal, error: None, checkpoint: None }
     }
 
     /// Makes the first commit of a life, with the identity of this node. No record claims the payloads in `released`.
@@ -68,7 +68,7 @@ impl Committer {
         Ok(Batch::new(rows, pins, usage.lock().clone(), released))
     }
 
-    /// Stops writing after a fault. The last commit can still be read.
+    /// Stops writing after an error. The last commit can still be read.
     pub(crate) fn fail(&mut self, error: &Error) {
         if let Err(error) = self.await_checkpoint() {
             tracing::debug!(%error, "the running checkpoint failed too");
@@ -79,7 +79,7 @@ impl Committer {
         shared.pins.spare_all();
         shared.database.open_read_only(shared.folder.database());
         let why = shared.database.health().ailment().map_or_else(|| error.to_string(), |ailment| ailment.why);
-        self.fault = Some(StoreFault(why));
+        self.error = Some(StoreFault(why));
     }
 
     pub(crate) fn reopen(&mut self) -> Result<(), StoreFault> {
@@ -88,14 +88,14 @@ impl Committer {
         }
         match self.open_again() {
             Ok(()) => {
-                self.fault = None;
+                self.error = None;
                 self.shared.lives.fetch_add(1, Ordering::Relaxed);
                 self.shared.database.health().note_reopening();
                 Ok(())
             }
             Err(error) => {
                 self.fail(&error);
-                Err(fault(error))
+                Err(store_error(error))
             }
         }
     }
@@ -112,9 +112,9 @@ impl Committer {
     /// Makes a batch durable, with released payloads and noted damage, and answers it. The caller has to unlink the
     /// files in the outcome.
     pub(crate) fn write(&mut self, batch: Vec<Request>, released: BTreeSet<ContentHash>, noted: &Noted) -> Option<Outcome> {
-        if let Some(fault) = self.fault.clone() {
+        if let Some(error) = self.error.clone() {
             self.shared.pins.spare_all();
-            answer_all(batch, &Err(fault));
+            answer_all(batch, &Err(error));
             return None;
         }
         let commit = || {
@@ -141,7 +141,7 @@ impl Committer {
             Err(error) => {
                 // Do this first, so that a client can read when it gets its answer.
                 self.fail(&error);
-                answer_all(batch, &Err(fault(error)));
+                answer_all(batch, &Err(store_error(error)));
                 None
             }
         }

@@ -200,9 +200,9 @@ impl Queue {
 
 /// Refuses a request, because the queue is closed.
 fn refuse(request: Request) -> StoreFault {
-    let fault = StoreFault("the store is closed".to_owned());
-    answer(request, Err(fault.clone()));
-    fault
+    let error = StoreFault("the store is closed".to_owned());
+    answer(request, Err(error.clone()));
+    error
 }
 
 pub(crate) fn answer(request: Request, result: Result<(), StoreFault>) {

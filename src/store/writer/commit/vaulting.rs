@@ -112,7 +112,7 @@ impl Batch<'_> {
         let (name, has_file) = (ObjectName { hash, serial }, !self.is_only_vaulted(hash)?);
         tracing::error!(%name, "an object in the object store is missing or corrupt; the node stops using it, but does not delete it");
         self.withdraw(hash, size)?;
-        // The fault may lie in the tree on the disk. Then an operator can still upload the object again.
+        // The error may lie in the tree on the disk. Then an operator can still upload the object again.
         self.undoom(name)?;
         self.newly_kept.push(hash);
         Ok(has_file)
