@@ -9,7 +9,7 @@ mod demo;
 mod flags;
 mod hosts;
 mod lan;
-mod vault;
+mod remote_tier;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -32,7 +32,7 @@ use gossip_cdn_service::{Audience, Settings};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 use rustls::pki_types::DnsName;
 
-pub use self::vault::{Provider, VaultConfig};
+pub use self::remote_tier::{Provider, RemoteTierConfig};
 use crate::acme::{self, AcmeSettings};
 pub use demo::DemoConfig;
 pub use flags::NodeArgs;
@@ -154,7 +154,7 @@ pub struct NodeConfig {
     /// Most bytes of payloads; if `None`, only the reserve limits them.
     pub space: Option<u64>,
     /// The object store behind the disk.
-    pub vault: Option<VaultConfig>,
+    pub remote_tier: Option<RemoteTierConfig>,
     /// How the node takes part in placement.
     pub placement: PlacementConfig,
     /// How often the scrub runs, and how fast.
@@ -182,9 +182,9 @@ impl NodeConfig {
         let file = flags.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let closed = flags.closed || file.closed;
         let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| invitation(given));
-        let vault = flags.payloads.as_deref().or(file.payloads.as_deref()).map(VaultConfig::new).transpose()?;
+        let remote_tier = flags.payloads.as_deref().or(file.payloads.as_deref()).map(RemoteTierConfig::new).transpose()?;
         // The key of an object store must not give rights at this node.
-        let own = |value: Option<String>, name| value.filter(|_| vault.is_none() || by_hand(name));
+        let own = |value: Option<String>, name| value.filter(|_| remote_tier.is_none() || by_hand(name));
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
@@ -238,7 +238,7 @@ impl NodeConfig {
             },
             reserve: flags.reserve.or(file.reserve).map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
             space: flags.space.or(file.space).map(|size| size.0),
-            vault,
+            remote_tier,
             placement: PlacementConfig {
                 copies: flags.copies.or(file.copies).or(Some(CopyCount::USUAL)),
                 zone: flags.zone.or(file.zone),

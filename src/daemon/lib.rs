@@ -11,8 +11,8 @@ pub mod acme;
 pub mod config;
 mod demo;
 mod open_files;
+mod remote_tier;
 mod router;
-mod vault;
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -267,7 +267,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (handle, inbox) = driver::channel(store.clone());
     let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone());
     let arbiters = [Arbiter::new(), Arbiter::new()];
-    vault::attach(config.vault.as_ref(), &store, &arbiters[0].handle()).await?;
+    remote_tier::attach(config.remote_tier.as_ref(), &store, &arbiters[0].handle()).await?;
     spawn_on(&arbiters[0].handle(), move || transfer_worker.run());
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());

@@ -84,7 +84,7 @@ pub enum Error {
     /// No holder of the payload could be reached.
     NoHolder,
     /// The payload is only in the object store, which is failing.
-    VaultAway,
+    RemoteTierUnavailable,
     /// Only another owner can do that, as the sentence explains.
     OtherOwner(&'static str),
     /// This node is replacing its key.
@@ -201,7 +201,7 @@ impl Error {
             Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
             Self::NoRoom => (K::Unavailable(60), "no-room", "This node does not have the payload and has no disk space to fetch it; open the link at another node.".into()),
             Self::NoHolder => (K::Unavailable(2), "no-holder", "This node does not have the payload yet and cannot reach a node that has it.".into()),
-            Self::VaultAway => (K::Unavailable(5), "object-store", "The payload is in this node's object store, which is failing; try again later.".into()),
+            Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The payload is in this node's object store, which is failing; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is switching to a new key, because another node has the same one or its folder is an old copy. Nothing \
                  was written; try again.".into()),

@@ -68,12 +68,12 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
         sweeping: is_sweeping,
         draining: sites.iter().any(|site| site.id == node.id() && !site.offer.gives()),
         copies_elsewhere: (1..=u8::MAX.into()).take_while(|copies| suffice(others(), *copies)).count(),
-        object_store: usage.vault.map(|vault| ObjectStoreResponse {
-            bytes: vault.bytes,
-            cached_bytes: vault.spare_bytes,
-            unsent_bytes: vault.unsent_bytes,
-            undeleted: vault.doomed,
-            failing: store.vault_error().is_some(),
+        object_store: usage.remote.map(|remote_tier| ObjectStoreResponse {
+            bytes: remote_tier.bytes,
+            cached_bytes: remote_tier.spare_bytes,
+            unsent_bytes: remote_tier.unsent_bytes,
+            undeleted: remote_tier.doomed,
+            failing: store.remote_error().is_some(),
         }),
         nodes: sites.iter().filter_map(|site| site_shown(node, site)).collect(),
     }

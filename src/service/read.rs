@@ -76,10 +76,11 @@ impl Service {
                 let holders = self.driver.holders(blob).await?.filter(|found| found.version == version).ok_or(Error::NoRoom)?.holders;
                 self.relay(payload, holders, from).await
             }
-            Err(Error::VaultAway) => {
-                let (mut holders, me) = (self.driver.holders(blob).await?.ok_or(Error::VaultAway)?.holders, self.store.identity().id);
+            Err(Error::RemoteTierUnavailable) => {
+                let (mut holders, me) =
+                    (self.driver.holders(blob).await?.ok_or(Error::RemoteTierUnavailable)?.holders, self.store.identity().id);
                 holders.retain(|holder| holder.id != me);
-                self.relay(payload, holders, from).await.or(Err(Error::VaultAway))
+                self.relay(payload, holders, from).await.or(Err(Error::RemoteTierUnavailable))
             }
             opened => opened,
         }

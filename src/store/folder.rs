@@ -319,7 +319,7 @@ impl Folder {
         remove(&self.outboard(hash))
     }
 
-    /// Removes the file of a vaulted payload. Its tree stays.
+    /// Removes the file of an offloaded payload. Its tree stays.
     pub(super) fn shed(&self, hash: ContentHash) -> io::Result<()> {
         remove(&self.payload(hash))
     }

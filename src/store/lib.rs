@@ -29,7 +29,7 @@
 //! | `payloads` | verified reads, Merkle trees, pins, and the memory cache |
 //! | `scrub` | the periodic check for bit rot |
 //! | `space`, `reserve` | the storage limit, and what happens when the disk is full |
-//! | `vault` | the remote tier: offloading payload files to an object store |
+//! | `remote` | the remote tier: offloading payload files to an object store |
 //! | `queries`, `copies` | what the protocol core reads |
 //! | `history` | the message history and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
@@ -48,12 +48,12 @@ mod objects;
 mod opening;
 mod payloads;
 mod queries;
+mod remote;
 mod reserve;
 mod scrub;
 mod space;
 mod tables;
 mod upload;
-mod vault;
 mod view;
 mod writer;
 
@@ -90,10 +90,10 @@ pub use payloads::hot::read_at_hand;
 pub use payloads::pins::Pin;
 pub use payloads::tree::{decode, groups};
 pub use payloads::{FirstReading, PayloadReader, PutError, ReadError};
+pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
 pub use space::Booking;
 pub use upload::{Stored, Upload};
-pub use vault::{Porter, Vault, VaultError, VaultUsage};
 pub use writer::Writer;
 pub use writer::queue::{Reply, Room};
 
@@ -235,15 +235,15 @@ pub struct Usage {
     /// For each guest, the bytes of the live versions whose GUIDs name it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<OwnerId, u64>,
-    /// What is in the vault, if the folder has one. Those payloads count as here.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub vault: Option<VaultUsage>,
+    /// What is in the remote tier, if the folder has one. Those payloads count as here.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "vault")]
+    pub remote: Option<RemoteUsage>,
 }
 
 impl Usage {
     /// Whether anything can make way: cache, or spare files.
     fn has_evictable(&self) -> bool {
-        self.cached > 0 || self.vault.is_some_and(|vault| vault.spare_bytes > 0)
+        self.cached > 0 || self.remote.is_some_and(|remote| remote.spare_bytes > 0)
     }
 }
 
@@ -279,7 +279,7 @@ struct Shared {
     counted: Mutex<Option<Summary>>,
     hot: Hot,
     space: space::SpaceState,
-    vault: OnceLock<Arc<vault::VaultLink>>,
+    remote: OnceLock<Arc<remote::RemoteLink>>,
     /// Bytes that the journal has and the tables do not.
     journal_backlog: AtomicU64,
     /// Whether a background checkpoint is running.

@@ -84,7 +84,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),
         space: Default::default(),
-        vault: Default::default(),
+        remote: Default::default(),
         commits: 0.into(),
         lives: 0.into(),
         identity: Mutex::new(identity.clone()),
@@ -298,9 +298,9 @@ fn unowned(rows: &View) -> Result<Vec<ContentHash>, Error> {
 /// Removes files that nothing needs, and finds those of payloads that are on their way.
 fn sweep(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
-    let has_vault = shared.usage.lock().vault.is_some();
+    let has_remote = shared.usage.lock().remote.is_some();
     shared.folder.sweep(|hash| {
-        if has_vault && view.has(tables::VAULTED, &hash.0)? && !view.has(tables::SPARE, &hash.0)? {
+        if has_remote && view.has(tables::OFFLOADED, &hash.0)? && !view.has(tables::SPARE, &hash.0)? {
             shared.folder.shed(hash)?;
         }
         view.has(tables::PAYLOADS, &hash.0)

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, StoreFault};
 use redb::Error;
 
-use super::vault::object::VaultObject;
+use super::remote::object::RemoteObject;
 use super::view::View;
 use super::{Shared, Store, reading, tables};
 use damage::Evidence;
@@ -45,7 +45,7 @@ pub enum PayloadReader {
         /// Its length in bytes.
         size: u64,
     },
-    /// Its file, of which some groups have not been read since the start, or its object in the vault.
+    /// Its file, of which some groups have not been read since the start, or its object in the remote tier.
     Unread(FirstReading),
 }
 
@@ -110,13 +110,13 @@ impl FirstReading {
         Ok(Some(Self { shared: Arc::downgrade(shared), hash, size, medium, tree, groups }))
     }
 
-    /// The object that it reads, if it reads from the vault.
-    pub(crate) fn object(&self) -> Option<&VaultObject> {
+    /// The object that it reads, if it reads from the remote tier.
+    pub(crate) fn object(&self) -> Option<&RemoteObject> {
         if let Medium::Object(object) = &self.medium { Some(object) } else { None }
     }
 
-    /// Whether it reads from the vault. Then it checks the bytes of every read.
-    pub fn is_from_vault(&self) -> bool {
+    /// Whether it reads from the remote tier. Then it checks the bytes of every read.
+    pub fn is_from_remote(&self) -> bool {
         self.object().is_some()
     }
 
@@ -132,7 +132,7 @@ impl FirstReading {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is empty or outside the payload").into());
         }
         let mut groups = offset / GROUP as u64..end.div_ceil(GROUP as u64);
-        let is_known = !self.is_from_vault() && self.groups.have(groups.clone());
+        let is_known = !self.is_from_remote() && self.groups.have(groups.clone());
         if self.tree.is_none() && !is_known {
             groups = 0..self.size.div_ceil(GROUP as u64);
         }
@@ -147,7 +147,7 @@ impl FirstReading {
             }
             return Err(if is_damaged { ReadError::Damaged } else { error.into() });
         }
-        if !self.is_from_vault()
+        if !self.is_from_remote()
             && self.groups.add(groups)
             && let Some(shared) = self.shared.upgrade()
         {

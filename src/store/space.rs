@@ -4,7 +4,7 @@
 //! 2. Cached copies count as free space: the writer evicts them before booked bytes are written
 //!    (`writer/commit/eviction.rs`).
 //! 3. The cache also leaves [`HEADROOM`] free on the disk, so that it never prevents records from being stored.
-//! 4. Local files of payloads that are in the [remote tier](crate::vault) are evicted too, after the cached copies.
+//! 4. Local files of payloads that are in the [remote tier](crate::remote) are evicted too, after the cached copies.
 //!    They are not evicted while the remote tier's marker is missing or belongs to another node.
 
 use std::collections::BTreeMap;
@@ -146,15 +146,15 @@ impl Store {
 impl Shared {
     /// Whether spare files may make way.
     pub(crate) fn may_shed(&self) -> bool {
-        self.vault.get().is_some_and(|link| !link.is_lost())
+        self.remote.get().is_some_and(|link| !link.is_lost())
     }
 
     /// The bytes of payloads on the disk: those that must stay, and those that can make way.
     fn kept_and_cached(&self) -> (u64, u64) {
         let usage = self.usage.lock();
-        let vault = usage.vault.unwrap_or_default();
-        let spare = if self.may_shed() { vault.spare_bytes } else { 0 };
-        let (here, loose) = ((usage.payload_bytes + vault.spare_bytes).saturating_sub(vault.bytes), usage.cached_bytes + spare);
+        let remote = usage.remote.unwrap_or_default();
+        let spare = if self.may_shed() { remote.spare_bytes } else { 0 };
+        let (here, loose) = ((usage.payload_bytes + remote.spare_bytes).saturating_sub(remote.bytes), usage.cached_bytes + spare);
         (here.saturating_sub(loose), loose)
     }
 
@@ -174,7 +174,7 @@ impl Shared {
         let (size, free) = self.disk().map_or((kept, 0), beyond_reserve);
         let given = self.options.space.unwrap_or(size);
         let room = given.saturating_sub(kept).min(free);
-        let given = if given > 0 && self.vault.get().is_some() { crate::vault::ENDLESS } else { given };
+        let given = if given > 0 && self.remote.get().is_some() { crate::remote::ENDLESS } else { given };
         Space { given, room, has_cache: self.usage.lock().cached > 0 }
     }
 

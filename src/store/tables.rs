@@ -15,7 +15,7 @@ use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
 use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
 use uuid::Uuid;
 
-use crate::vault::ObjectName;
+use crate::remote::ObjectName;
 
 /// A [`RecordKey`]: 8 bytes of hash, 16 of GUID.
 pub(super) type KeyBytes = [u8; 24];
@@ -130,13 +130,13 @@ tables! {
     25 PROPOSED: &[u8; 73] => (), "proposed_v1";
     /// The payloads here that are cache, with their size. All others are kept.
     26 CACHE: &[u8; 32] => u64, "cache_v1";
-    /// Kept payloads that wait to be sent to the vault, with the serial of their object.
+    /// Kept payloads that wait to be sent to the remote tier, with the serial of their object.
     27 UNSENT: &[u8; 32] => u64, "unsent_v1";
-    /// Kept payloads that the vault has, with the serial of their object.
-    28 VAULTED: &[u8; 32] => u64, "vaulted_v1";
-    /// Vaulted payloads that have a file too, with their size.
+    /// Kept payloads that the remote tier has, with the serial of their object.
+    28 OFFLOADED: &[u8; 32] => u64, "vaulted_v1";
+    /// Offloaded payloads that have a file too, with their size.
     29 SPARE: &[u8; 32] => u64, "spare_v1";
-    /// Objects that wait to be deleted from the vault: hash and serial.
+    /// Objects that wait to be deleted from the remote tier: hash and serial.
     30 DOOMED: &[u8; 40] => (), "doomed_v1";
 }
 

@@ -77,14 +77,14 @@ impl Writer {
     fn write(&mut self, batch: Vec<Request>) {
         let (released, noted) = (self.shared.pins.take_released(), self.shared.damages.noted());
         let weight = batch.iter().map(Request::weight).sum();
-        let cache = |usage: &super::Usage| (usage.cached, usage.vault.map(|vault| vault.spare_bytes));
+        let cache = |usage: &super::Usage| (usage.cached, usage.remote.map(|remote| remote.spare_bytes));
         let cached = cache(&self.shared.usage.lock());
         let outcome = self.committer.write(batch, released, &noted);
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: an error would spare
         // the condemned payloads, and they could be stored again before they are unlinked.
         self.shared.queue.tell(weight);
         outcome.iter().for_each(|outcome| unlink(&self.shared, outcome));
-        // Copies that were let go or vaulted may lie beyond the space.
+        // Copies that were let go or offloaded may lie beyond the space.
         if outcome.is_some_and(|outcome| cache(&outcome.usage) != cached) && self.shared.excess() > 0 {
             self.shared.queue.wake();
         }

@@ -45,6 +45,8 @@ mod placement;
 mod public_invitation;
 mod ranges;
 mod readers;
+#[cfg(feature = "object-store")]
+mod remote_tier;
 mod replace;
 mod second_copy;
 mod service;
@@ -56,6 +58,4 @@ mod transfers;
 mod upload_answers;
 mod upload_names;
 mod uploads;
-#[cfg(feature = "object-store")]
-mod vault;
 mod writers;

@@ -122,13 +122,13 @@ impl Wanted {
         if reading.size() != self.missing.size || from >= reading.size() {
             return Ok(true);
         }
-        let (reading, is_from_vault) = (reading.clone(), reading.is_from_vault());
+        let (reading, is_from_remote) = (reading.clone(), reading.is_from_remote());
         match spawn_blocking(move || reading.read(from, 1)).await.unwrap_or(Err(ReadError::Damaged)) {
             Ok(_) => Ok(true),
             Err(ReadError::Damaged) => Ok(false),
-            Err(ReadError::Local(error)) if is_from_vault => {
+            Err(ReadError::Local(error)) if is_from_remote => {
                 tracing::debug!(%error, "the object store did not send a payload");
-                Err(Error::VaultAway)
+                Err(Error::RemoteTierUnavailable)
             }
             Err(ReadError::Local(error)) => Err(StoreFault(error.to_string()).into()),
         }

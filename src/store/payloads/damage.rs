@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use gossip_cdn_protocol::ContentHash;
 use parking_lot::Mutex;
 
-use crate::vault::ObjectName;
+use crate::remote::ObjectName;
 
 /// What was found to be damaged.
 #[derive(Debug, Clone)]
@@ -28,7 +28,7 @@ pub(crate) enum Evidence {
     File(Arc<File>),
     /// The file is missing.
     NoFile,
-    /// This object of the vault, or its tree.
+    /// This object of the remote tier, or its tree.
     Object(ObjectName),
 }
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bao_tree::io::sync::ReadAt;
 
 use super::damage::Evidence;
-use crate::vault::object::VaultObject;
+use crate::remote::object::RemoteObject;
 
-/// An open file, or an object of the vault.
+/// An open file, or an object of the remote tier.
 #[derive(Clone)]
 pub(crate) enum Medium {
     File(Arc<File>),
-    Object(Arc<VaultObject>),
+    Object(Arc<RemoteObject>),
 }
 
 impl Medium {

@@ -103,7 +103,7 @@ impl Store {
             },
         };
         // A spare file may go at any time, so it counts only if its object is there too.
-        if !reading.is_from_vault()
+        if !reading.is_from_remote()
             && let Some(object) = shared.object(hash, reading.size())?
         {
             match object.read_at(reading.size() - 1, &mut [0]) {

@@ -128,7 +128,7 @@ pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
         payload_bytes: known.payload_bytes,
         cached: known.cached,
         cached_bytes: known.cached_bytes,
-        vault: known.vault,
+        remote: known.remote,
         ..Usage::default()
     };
     let (pins, mut from) = (Pins::default(), Some([0; 24]));

@@ -15,7 +15,7 @@
 
 mod eviction;
 mod keeping;
-mod vaulting;
+mod offloading;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,7 @@ pub(crate) struct Batch<'pins> {
     history: Option<Changing>,
     /// Payloads that may have lost their last claim.
     candidates: BTreeSet<ContentHash>,
-    /// Payloads that may have to go to the vault.
+    /// Payloads that may have to go to the remote tier.
     newly_kept: Vec<ContentHash>,
     outcome: Outcome,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Outcome {
     pub(crate) collected: Vec<ContentHash>,
     /// Collected payloads that have files.
     pub(crate) files: Vec<ContentHash>,
-    /// Vaulted payloads that lose only their file. They are among the collected ones.
+    /// Offloaded payloads that lose only their file. They are among the collected ones.
     pub(crate) shed: Vec<ContentHash>,
     /// Copies that turned out to be damaged.
     pub(crate) damaged: Vec<Damaged>,
@@ -344,7 +344,7 @@ impl<'pins> Batch<'pins> {
         let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { return Ok(()) };
         let still = match evidence {
             Evidence::Inline => self.rows.get(tables::INLINE, &hash.0)?.is_none_or(|row| ContentHash::of(row.value()) != hash),
-            Evidence::Object(name) => self.size_if_named(tables::VAULTED, *name)?.is_some(),
+            Evidence::Object(name) => self.size_if_named(tables::OFFLOADED, *name)?.is_some(),
             Evidence::File(_) | Evidence::NoFile => {
                 !self.rows.has(tables::INLINE, &hash.0)? && evidence.holds(&folder.payload(hash)).map_err(Error::Io)?
             }

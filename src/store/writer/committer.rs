@@ -164,7 +164,7 @@ impl Committer {
             match request {
                 Request::Persist(persist, ..) => changes.persist(persist)?,
                 Request::Key(secret, _) => key = Some(*secret),
-                Request::Vault(change, _) => changes.change_vault(*change)?,
+                Request::RemoteTier(change, _) => changes.change_remote(*change)?,
                 Request::Scrub(state, _) => changes.note(tables::SCRUB, state),
                 Request::Payload(..) | Request::Reopen(_) | Request::Evict(_) | Request::Wake => (),
             }

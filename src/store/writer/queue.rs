@@ -11,7 +11,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::payloads::pins::Pin;
-use crate::vault::VaultChange;
+use crate::remote::RemoteChange;
 use crate::{Store, history};
 
 /// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
@@ -43,8 +43,8 @@ pub(crate) enum Request {
     Key([u8; 32], Reply),
     /// Stores the progress of the scrub.
     Scrub(Vec<u8>, Reply),
-    /// Notes what happened in the vault.
-    Vault(VaultChange, Reply),
+    /// Notes what happened in the remote tier.
+    RemoteTier(RemoteChange, Reply),
     /// Opens the store again.
     Reopen(Reply),
     /// Waits for a commit, which removes the cache that is in the way.
@@ -66,7 +66,7 @@ impl Request {
         match self {
             Self::Persist(_, rows, _) => rows,
             Self::Payload(row, _) => std::slice::from_ref(row),
-            Self::Key(..) | Self::Scrub(..) | Self::Vault(..) | Self::Reopen(_) | Self::Evict(_) | Self::Wake => &[],
+            Self::Key(..) | Self::Scrub(..) | Self::RemoteTier(..) | Self::Reopen(_) | Self::Evict(_) | Self::Wake => &[],
         }
     }
 
@@ -75,7 +75,7 @@ impl Request {
             Self::Persist(.., reply)
             | Self::Key(_, reply)
             | Self::Scrub(_, reply)
-            | Self::Vault(_, reply)
+            | Self::RemoteTier(_, reply)
             | Self::Reopen(reply)
             | Self::Evict(reply) => Some(reply),
             Self::Payload(_, reply) => reply,

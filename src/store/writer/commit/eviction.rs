@@ -10,7 +10,7 @@ use gossip_cdn_protocol::ContentHash;
 use redb::Error;
 
 use super::Batch;
-use super::vaulting::ByHash;
+use super::offloading::ByHash;
 use crate::space::SpaceState;
 use crate::{INLINE_MAX, Shared, tables};
 

@@ -26,9 +26,9 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Makes a copy cache. The vault holds no cache, so a copy that is only there goes at once.
+    /// Makes a copy cache. The remote tier holds no cache, so a copy that is only there goes at once.
     fn let_go(&mut self, hash: ContentHash) -> Result<(), Error> {
-        if !self.is_only_vaulted(hash)? {
+        if !self.is_only_offloaded(hash)? {
             return self.mark_cache(hash);
         }
         let Some(copy) = self.rows.copy(hash)?.filter(|_| self.pins.condemn_files(hash)) else { return Ok(()) };

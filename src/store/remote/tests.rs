@@ -12,12 +12,12 @@ const SIZE: usize = 1_100_000;
 const SPACE: u64 = 3 << 20;
 
 #[derive(Default)]
-struct MemoryVault {
+struct MemoryTier {
     objects: Mutex<BTreeMap<String, Vec<u8>>>,
     is_away: AtomicBool,
 }
 
-impl MemoryVault {
+impl MemoryTier {
     fn reach(&self) -> io::Result<parking_lot::MutexGuard<'_, BTreeMap<String, Vec<u8>>>> {
         // From a file, this kind of error means damage.
         if self.is_away.load(Ordering::Relaxed) { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(self.objects.lock()) }
@@ -28,7 +28,7 @@ impl MemoryVault {
     }
 }
 
-impl Vault for MemoryVault {
+impl RemoteTier for MemoryTier {
     fn size(&self, name: &str) -> io::Result<Option<u64>> {
         Ok(self.reach()?.get(name).map(|bytes| bytes.len() as u64))
     }
@@ -48,11 +48,11 @@ impl Vault for MemoryVault {
     }
 }
 
-/// A store with one payload, which is older than its vault.
+/// A store with one payload, which is older than its remote tier.
 struct Scene {
     fixture: Fixture,
-    vault: Arc<MemoryVault>,
-    porter: Porter,
+    remote: Arc<MemoryTier>,
+    offloader: Offloader,
     bytes: Vec<u8>,
     hash: ContentHash,
 }
@@ -65,13 +65,13 @@ async fn publish(fixture: &Fixture, n: u128, bytes: &[u8]) {
 impl Scene {
     async fn unsent() -> Self {
         let fixture = Fixture::with(tempfile::tempdir().unwrap(), Options { space: Some(SPACE), ..options() }).unwrap();
-        let (vault, bytes) = (Arc::<MemoryVault>::default(), noise(SIZE, 1));
+        let (remote, bytes) = (Arc::<MemoryTier>::default(), noise(SIZE, 1));
         publish(&fixture, 1, &bytes).await;
-        let porter = fixture.store.attach(Arc::<MemoryVault>::clone(&vault)).await.unwrap();
-        Self { fixture, vault, porter, hash: ContentHash::of(&bytes), bytes }
+        let offloader = fixture.store.attach(Arc::<MemoryTier>::clone(&remote)).await.unwrap();
+        Self { fixture, remote, offloader, hash: ContentHash::of(&bytes), bytes }
     }
 
-    async fn only_vaulted() -> Self {
+    async fn only_offloaded() -> Self {
         let scene = Self::unsent().await;
         scene.carry().await;
         assert!(scene.squeeze().await);
@@ -80,7 +80,7 @@ impl Scene {
 
     async fn carry(&self) {
         self.fixture.drain().await;
-        self.porter.round(&mut None).await.unwrap();
+        self.offloader.round(&mut None).await.unwrap();
     }
 
     /// Asks for all the space. Returns whether the file went.
@@ -107,49 +107,49 @@ impl Scene {
 #[tokio::test]
 async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
     let scene = Scene::unsent().await;
-    scene.vault.is_away.store(true, Ordering::Relaxed);
-    assert!(scene.porter.round(&mut None).await.is_err() && !scene.squeeze().await);
-    scene.vault.is_away.store(false, Ordering::Relaxed);
+    scene.remote.is_away.store(true, Ordering::Relaxed);
+    assert!(scene.offloader.round(&mut None).await.is_err() && !scene.squeeze().await);
+    scene.remote.is_away.store(false, Ordering::Relaxed);
     scene.carry().await;
     assert!(scene.squeeze().await && scene.reads() && scene.fixture.store.is_whole(scene.hash));
     let (mut encoded, range) = (Vec::new(), 16_384..SIZE as u64);
     assert!(scene.fixture.store.encode(scene.hash, range.clone(), &mut encoded).unwrap());
     assert!(decode(scene.hash, range.end, &range, &encoded).unwrap() == scene.bytes[16_384..]);
-    scene.porter.recall(scene.name(), range.end).await.unwrap();
-    scene.vault.is_away.store(true, Ordering::Relaxed);
+    scene.offloader.recall(scene.name(), range.end).await.unwrap();
+    scene.remote.is_away.store(true, Ordering::Relaxed);
     assert!(scene.reads() && scene.squeeze().await);
 }
 
 #[tokio::test]
-async fn a_vault_that_is_away_or_seems_empty_confirms_nothing_and_loses_nothing() {
-    let scene = Scene::only_vaulted().await;
-    let objects = std::mem::take(&mut *scene.vault.objects.lock());
+async fn a_remote_tier_that_is_away_or_seems_empty_confirms_nothing_and_loses_nothing() {
+    let scene = Scene::only_offloaded().await;
+    let objects = std::mem::take(&mut *scene.remote.objects.lock());
     for is_away in [true, false] {
-        scene.vault.is_away.store(is_away, Ordering::Relaxed);
+        scene.remote.is_away.store(is_away, Ordering::Relaxed);
         assert!(!scene.fixture.store.is_whole(scene.hash));
         scene.fixture.drain().await;
     }
-    assert_eq!(scene.fixture.store.vault_error(), Some(VaultError::Unmarked));
-    *scene.vault.objects.lock() = objects;
-    scene.porter.look().await.unwrap();
+    assert_eq!(scene.fixture.store.remote_error(), Some(RemoteTierError::Unmarked));
+    *scene.remote.objects.lock() = objects;
+    scene.offloader.look().await.unwrap();
     assert!(scene.reads());
 }
 
 #[tokio::test]
 async fn an_object_that_changes_after_a_good_read_is_not_served_and_not_deleted() {
-    let scene = Scene::only_vaulted().await;
+    let scene = Scene::only_offloaded().await;
     assert!(scene.reads());
-    scene.vault.objects.lock().get_mut(&scene.name().to_string()).unwrap()[500_000] ^= 1;
+    scene.remote.objects.lock().get_mut(&scene.name().to_string()).unwrap()[500_000] ^= 1;
     assert!(scene.fixture.bytes(scene.hash).is_none());
     scene.carry().await;
-    assert_eq!((scene.fixture.store.damaged(9).unwrap(), scene.vault.names().len()), (vec![scene.hash], 1));
+    assert_eq!((scene.fixture.store.damaged(9).unwrap(), scene.remote.names().len()), (vec![scene.hash], 1));
 }
 
 #[tokio::test]
 async fn file_and_object_stand_in_for_each_other() {
     let scene = Scene::unsent().await;
     scene.carry().await;
-    scene.vault.delete(&scene.name().to_string()).unwrap();
+    scene.remote.delete(&scene.name().to_string()).unwrap();
     assert!(!scene.fixture.store.is_whole(scene.hash));
     scene.carry().await;
     std::fs::write(scene.fixture.store.shared.folder.payload(scene.hash), vec![0; SIZE]).unwrap();
@@ -160,43 +160,43 @@ async fn file_and_object_stand_in_for_each_other() {
 
 #[tokio::test]
 async fn late_news_of_an_old_object_does_not_touch_a_new_copy() {
-    let scene = Scene::only_vaulted().await;
+    let scene = Scene::only_offloaded().await;
     let old = scene.name();
     scene.delete().await;
     publish(&scene.fixture, 2, &scene.bytes).await;
-    scene.fixture.store.change_vault(VaultChange::Sent(old)).await.unwrap();
+    scene.fixture.store.change_remote(RemoteChange::Sent(old)).await.unwrap();
     assert!(!scene.squeeze().await);
     scene.carry().await;
-    scene.vault.delete(&old.to_string()).unwrap();
+    scene.remote.delete(&old.to_string()).unwrap();
     assert!(scene.squeeze().await && scene.reads());
 }
 
 #[tokio::test]
 async fn the_same_bytes_again_keep_the_name_of_their_object() {
-    let scene = Scene::only_vaulted().await;
-    let names = scene.vault.names();
+    let scene = Scene::only_offloaded().await;
+    let names = scene.remote.names();
     publish(&scene.fixture, 2, &scene.bytes).await;
     scene.carry().await;
-    assert_eq!(scene.vault.names(), names);
+    assert_eq!(scene.remote.names(), names);
     assert!(scene.squeeze().await && scene.reads());
 }
 
 #[tokio::test]
 async fn both_queues_outlive_a_crash() {
-    let (scene, other) = (Scene::only_vaulted().await, noise(100_000, 2));
+    let (scene, other) = (Scene::only_offloaded().await, noise(100_000, 2));
     scene.delete().await;
     publish(&scene.fixture, 2, &other).await;
     scene.fixture.drain().await;
     let after = scene.fixture.after_a_crash();
-    after.store.attach(Arc::<MemoryVault>::clone(&scene.vault)).await.unwrap().round(&mut None).await.unwrap();
-    assert!(matches!(&scene.vault.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string())));
-    let usage = after.store.usage().vault.unwrap();
+    after.store.attach(Arc::<MemoryTier>::clone(&scene.remote)).await.unwrap().round(&mut None).await.unwrap();
+    assert!(matches!(&scene.remote.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string())));
+    let usage = after.store.usage().remote.unwrap();
     assert_eq!((usage.bytes, usage.spare_bytes, usage.unsent_bytes, usage.doomed), (100_000, 100_000, 0, 0));
 }
 
 #[tokio::test]
-async fn a_copy_that_is_let_go_leaves_the_vault_and_only_a_file_can_be_kept_again() {
-    for (scene, has_file) in [(Scene::unsent().await, true), (Scene::only_vaulted().await, false)] {
+async fn a_copy_that_is_let_go_leaves_the_remote_and_only_a_file_can_be_kept_again() {
+    for (scene, has_file) in [(Scene::unsent().await, true), (Scene::only_offloaded().await, false)] {
         scene.carry().await;
         let store = &scene.fixture.store;
         for (change, objects) in
@@ -204,31 +204,31 @@ async fn a_copy_that_is_let_go_leaves_the_vault_and_only_a_file_can_be_kept_agai
         {
             store.persist(Persist { keeping: vec![(scene.hash, change)], ..Persist::default() }).await.await.unwrap().unwrap();
             scene.carry().await;
-            assert_eq!((scene.vault.names().len(), store.holds(scene.hash), store.usage().damaged), (objects, Ok(has_file), 0));
+            assert_eq!((scene.remote.names().len(), store.holds(scene.hash), store.usage().damaged), (objects, Ok(has_file), 0));
         }
     }
 }
 
 #[tokio::test]
 async fn a_node_that_takes_another_id_neither_confirms_nor_deletes() {
-    let scene = Scene::only_vaulted().await;
+    let scene = Scene::only_offloaded().await;
     scene.fixture.store.take_key([9; 32]).await.unwrap();
     assert!(!scene.fixture.store.is_whole(scene.hash));
     scene.delete().await;
-    assert!(scene.porter.round(&mut None).await.is_err() && scene.vault.names().len() == 1);
+    assert!(scene.offloader.round(&mut None).await.is_err() && scene.remote.names().len() == 1);
 }
 
 #[tokio::test]
 async fn spare_files_stay_while_the_bucket_is_empty() {
     let scene = Scene::unsent().await;
     scene.carry().await;
-    let objects = std::mem::take(&mut *scene.vault.objects.lock());
-    assert!(scene.porter.look().await.is_err());
-    scene.vault.is_away.store(true, Ordering::Relaxed);
-    assert!(scene.porter.look().await.is_err());
+    let objects = std::mem::take(&mut *scene.remote.objects.lock());
+    assert!(scene.offloader.look().await.is_err());
+    scene.remote.is_away.store(true, Ordering::Relaxed);
+    assert!(scene.offloader.look().await.is_err());
     assert!(!scene.squeeze().await && scene.reads());
-    scene.vault.is_away.store(false, Ordering::Relaxed);
-    *scene.vault.objects.lock() = objects;
-    scene.porter.look().await.unwrap();
+    scene.remote.is_away.store(false, Ordering::Relaxed);
+    *scene.remote.objects.lock() = objects;
+    scene.offloader.look().await.unwrap();
     assert!(scene.squeeze().await && scene.reads());
 }

@@ -15,7 +15,7 @@ use gossip_cdn_protocol::ContentHash;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{ObjectName, Vault, VaultChange, VaultLink};
+use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};
 use crate::scrub::inspection::Inspection;
 use crate::{Booking, FirstReading, PayloadReader, Pin, Store, reading, tables};
 
@@ -32,14 +32,14 @@ const AT_ONCE: usize = 4;
 /// Bytes that a recall writes at once.
 const STEP: usize = 1 << 20;
 
-/// Does the background work of a vault.
+/// Does the background work of a remote tier.
 #[derive(Clone)]
-pub struct Porter {
+pub struct Offloader {
     pub(super) store: Store,
-    pub(super) link: Arc<VaultLink>,
+    pub(super) link: Arc<RemoteLink>,
 }
 
-impl Porter {
+impl Offloader {
     /// Runs until its runtime ends.
     pub async fn run(self) {
         join3(self.watch(), self.carry(), self.bring_back()).await;
@@ -49,7 +49,7 @@ impl Porter {
         let mut was_well = true;
         loop {
             let looked = self.look().await;
-            let error = self.store.vault_error();
+            let error = self.store.remote_error();
             match (&error, std::mem::replace(&mut was_well, error.is_none())) {
                 (Some(error), true) => {
                     tracing::error!(%error, "requests to the object store are failing; new payloads stay on the local disk until it recovers")
@@ -62,7 +62,7 @@ impl Porter {
     }
 
     pub(super) async fn look(&self) -> io::Result<()> {
-        self.blocking(|porter| porter.link.look(porter.store.identity().id).map_err(io::Error::other)).await
+        self.blocking(|offloader| offloader.link.look(offloader.store.identity().id).map_err(io::Error::other)).await
     }
 
     async fn carry(&self) {
@@ -78,9 +78,9 @@ impl Porter {
     /// Sends and deletes a page of objects. Returns whether more may wait. Sending continues after `behind`, so that
     /// payloads that fail do not hold up the others.
     pub(super) async fn round(&self, behind: &mut Option<ContentHash>) -> io::Result<bool> {
-        let is_adopting = self.store.usage().vault.is_some_and(|vault| vault.unseen.is_some());
+        let is_adopting = self.store.usage().remote.is_some_and(|remote| remote.unseen.is_some());
         if is_adopting {
-            self.store.change_vault(VaultChange::Adopt).await?;
+            self.store.change_remote(RemoteChange::Adopt).await?;
         }
         let (unsent, doomed) = reading(|| self.due(*behind)).map_err(io::Error::other)?;
         *behind = unsent.get(PAGE - 1).map(|name| name.hash);
@@ -102,21 +102,21 @@ impl Porter {
     }
 
     async fn send(&self, name: ObjectName) -> io::Result<()> {
-        let is_sent = self.blocking(move |porter| {
-            let (vault, key) = (porter.vault()?, name.to_string());
+        let is_sent = self.blocking(move |offloader| {
+            let (remote, key) = (offloader.remote()?, name.to_string());
             // If the payload is gone or damaged, the writer takes it off the queue.
-            let Inspection::Begun(steps) = porter.store.inspect(name.hash).map_err(io::Error::other)? else { return Ok(false) };
+            let Inspection::Begun(steps) = offloader.store.inspect(name.hash).map_err(io::Error::other)? else { return Ok(false) };
             let (file, size) = (&steps.reading, steps.reading.size());
-            vault.write(&key, size, &|range| checked(file, range))?;
-            let is_there = vault.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
+            remote.write(&key, size, &|range| checked(file, range))?;
+            let is_there = remote.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
             if is_there { Ok(true) } else { Err(io::Error::other("an uploaded object differs from the local file when it is read back")) }
         });
-        if is_sent.await? { self.store.change_vault(VaultChange::Sent(name)).await } else { Ok(()) }
+        if is_sent.await? { self.store.change_remote(RemoteChange::Sent(name)).await } else { Ok(()) }
     }
 
     async fn delete(&self, name: ObjectName) -> io::Result<()> {
-        self.blocking(move |porter| porter.vault()?.delete(&name.to_string())).await?;
-        self.store.change_vault(VaultChange::Deleted(name)).await
+        self.blocking(move |offloader| offloader.remote()?.delete(&name.to_string())).await?;
+        self.store.change_remote(RemoteChange::Deleted(name)).await
     }
 
     async fn bring_back(&self) {
@@ -132,7 +132,7 @@ impl Porter {
         }
     }
 
-    /// Gives a vaulted payload a spare file, if it is worth its place in the cache.
+    /// Gives an offloaded payload a spare file, if it is worth its place in the cache.
     pub(super) async fn recall(&self, name: ObjectName, size: u64) -> io::Result<()> {
         let _pin = Pin::new(&self.store.shared, name.hash);
         let Some(PayloadReader::Unread(object)) = self.store.payload(name.hash).map_err(io::Error::other)? else { return Ok(()) };
@@ -141,8 +141,8 @@ impl Porter {
         }
         let mut booking = Booking::new(&self.store.shared);
         booking.extend(size).await?;
-        let placed = self.blocking(move |porter| {
-            let shared = &porter.store.shared;
+        let placed = self.blocking(move |offloader| {
+            let shared = &offloader.store.shared;
             let file = shared.folder.temporary()?;
             for offset in (0..size).step_by(STEP) {
                 // Without --space, cache makes way only as the disk fills.
@@ -154,16 +154,16 @@ impl Porter {
             shared.folder.place(name.hash, &file, None).map(|()| booking)
         });
         let _booking = placed.await?;
-        self.store.change_vault(VaultChange::Recalled(name)).await
+        self.store.change_remote(RemoteChange::Recalled(name)).await
     }
 
-    fn vault(&self) -> io::Result<&dyn Vault> {
+    fn remote(&self) -> io::Result<&dyn RemoteTier> {
         self.link.usable(self.store.identity().id).map_err(io::Error::other)
     }
 
     async fn blocking<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static) -> io::Result<T> {
-        let porter = self.clone();
-        spawn_blocking(move || work(&porter)).await.map_err(io::Error::other)?
+        let offloader = self.clone();
+        spawn_blocking(move || work(&offloader)).await.map_err(io::Error::other)?
     }
 }
 

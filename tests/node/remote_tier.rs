@@ -5,7 +5,7 @@ use std::process::Command;
 
 use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise, refusal};
 
-const PREFIX: &str = "s3://vault/one";
+const PREFIX: &str = "s3://tier/one";
 
 fn start(store: &Node, flags: &[&str]) -> Start {
     let (url, secret) = (store.server.url.as_str(), "gossip-cdn");
@@ -27,7 +27,7 @@ fn await_sent(node: &Node) {
 
 #[test]
 fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
-    let (mut store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "vault"]), tempfile::tempdir().unwrap());
+    let (mut store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]), tempfile::tempdir().unwrap());
     let mut node = Node::start_as(folder.path(), start(&store, &["--payloads", PREFIX, "--space", "9MB"]));
     // The first is sent in parts, and has to make way for the second.
     let (large, small) = (noise(8_500_000, 1), noise(900_000, 3));
@@ -59,11 +59,11 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
 
 #[test]
 fn a_folder_and_its_prefix_belong_together() {
-    let (store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "vault"]), tempfile::tempdir().unwrap());
+    let (store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]), tempfile::tempdir().unwrap());
     let mut node = Node::start_as(&folder.path().join("one"), start(&store, &["--payloads", PREFIX]));
     assert!(node.server.terminate().success());
     assert!(refused(&folder.path().join("two"), start(&store, &["--payloads", PREFIX])).contains(node.id()));
-    assert!(refused(&node.data, start(&store, &["--payloads", "s3://vault/two"])).contains("used before"));
+    assert!(refused(&node.data, start(&store, &["--payloads", "s3://tier/two"])).contains("used before"));
     assert!(refused(&node.data, start(&store, &[])).contains("specify it with --payloads"));
-    assert!(refused(&node.data, start(&store, &["--payloads", "ftp://vault"])).contains("s3://BUCKET/PREFIX"));
+    assert!(refused(&node.data, start(&store, &["--payloads", "ftp://tier"])).contains("s3://BUCKET/PREFIX"));
 }

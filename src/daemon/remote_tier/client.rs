@@ -1,4 +1,4 @@
-//! The remote tier: implements the store's [`Vault`] on a bucket, using the `object_store` crate.
+//! The remote tier: implements the store's [`RemoteTier`] on a bucket, using the `object_store` crate.
 
 mod calls;
 
@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gossip_cdn_store::Vault;
+use gossip_cdn_store::RemoteTier;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -16,8 +16,8 @@ use object_store::path::Path;
 use object_store::{ClientOptions, Error, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::Handle;
 
-use crate::config::{Provider, VaultConfig};
-pub(crate) use calls::VaultCalls;
+use crate::config::{Provider, RemoteTierConfig};
+pub(crate) use calls::RemoteCalls;
 
 /// A larger object is sent in parts of this many bytes, or in [`MAX_PARTS`] larger ones.
 const PART: u64 = 8 << 20;
@@ -25,16 +25,16 @@ const PART: u64 = 8 << 20;
 const MAX_PARTS: u64 = 10_000;
 
 /// A prefix in a bucket.
-pub(crate) struct BucketVault {
+pub(crate) struct BucketTier {
     bucket: Box<dyn ObjectStore>,
     prefix: Path,
 }
 
-impl BucketVault {
+impl BucketTier {
     /// Makes no request yet. The caller has to run the calls.
-    pub(crate) fn new(config: &VaultConfig) -> Result<(Self, VaultCalls), Error> {
+    pub(crate) fn new(config: &RemoteTierConfig) -> Result<(Self, RemoteCalls), Error> {
         let (connector, calls) = calls::channel();
-        // Few retries, because a reader may be waiting. The porter tries again by itself.
+        // Few retries, because a reader may be waiting. The offloader tries again by itself.
         let retry = RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() };
         let bucket: Box<dyn ObjectStore> = match config.provider {
             Provider::S3 => {
@@ -61,7 +61,7 @@ impl BucketVault {
     }
 }
 
-impl Vault for BucketVault {
+impl RemoteTier for BucketTier {
     fn size(&self, name: &str) -> io::Result<Option<u64>> {
         Ok(found(wait(self.bucket.head(&self.path(name))))?.map(|object| object.size))
     }
@@ -89,7 +89,7 @@ impl Vault for BucketVault {
 }
 
 /// Gives a builder those variables that it knows.
-fn configured<B, K: FromStr>(config: &VaultConfig, builder: B, set: fn(B, K, String) -> B) -> B {
+fn configured<B, K: FromStr>(config: &RemoteTierConfig, builder: B, set: fn(B, K, String) -> B) -> B {
     let known = config.variables.iter().filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value.reveal())));
     known.fold(builder, |builder, (key, value)| set(builder, key, value.to_owned()))
 }

@@ -1,4 +1,4 @@
-//! Updates the tables of the [remote tier](crate::vault) in a commit. Without a remote tier, this module does nothing.
+//! Updates the tables of the [remote tier](crate::remote) in a commit. Without a remote tier, this module does nothing.
 //!
 //! 1. Every kept payload file is either queued for upload or already offloaded. Files from before the remote tier was
 //!    attached are queued gradually by the offloader.
@@ -10,65 +10,65 @@ use redb::Error;
 use super::Batch;
 use crate::INLINE_MAX;
 use crate::payloads::damage::Evidence;
+use crate::remote::{ObjectName, RemoteChange, RemoteUsage};
 use crate::tables::{self, StoreTable};
-use crate::vault::{ObjectName, VaultChange, VaultUsage};
 
-/// How many payloads from before the vault one commit looks at.
+/// How many payloads from before the remote tier one commit looks at.
 const ADOPTED: usize = 512;
 
 impl Batch<'_> {
-    pub(crate) fn change_vault(&mut self, change: VaultChange) -> Result<(), Error> {
+    pub(crate) fn change_remote(&mut self, change: RemoteChange) -> Result<(), Error> {
         match change {
-            VaultChange::Attach(serial) => self.vault().serial = serial,
-            VaultChange::Adopt => {
-                let Some(from) = self.vault().unseen else { return Ok(()) };
+            RemoteChange::Attach(serial) => self.remote().serial = serial,
+            RemoteChange::Adopt => {
+                let Some(from) = self.remote().unseen else { return Ok(()) };
                 let page = self.rows.range(tables::PAYLOADS, &from.0..)?.take(ADOPTED + 1);
                 let page: Vec<_> = page.map(|row| Ok(ContentHash(*row?.0.value()))).collect::<Result<_, Error>>()?;
-                self.vault().unseen = page.get(ADOPTED).copied();
+                self.remote().unseen = page.get(ADOPTED).copied();
                 self.newly_kept.extend(page);
             }
-            // If the copy has ended meanwhile, the object is doomed already. The porter deletes it after this.
-            VaultChange::Sent(ObjectName { hash, serial }) => {
+            // If the copy has ended meanwhile, the object is doomed already. The offloader deletes it after this.
+            RemoteChange::Sent(ObjectName { hash, serial }) => {
                 if let Some(size) = self.size_if_named(tables::UNSENT, ObjectName { hash, serial })? {
                     self.rows.remove(tables::UNSENT, &hash.0);
-                    self.rows.insert(tables::VAULTED, &hash.0, serial);
-                    self.vault().unsent_bytes -= size;
-                    self.vault().bytes += size;
+                    self.rows.insert(tables::OFFLOADED, &hash.0, serial);
+                    self.remote().unsent_bytes -= size;
+                    self.remote().bytes += size;
                     self.mark_spare(hash, size)?;
                 }
             }
-            VaultChange::Recalled(name) => {
-                if let Some(size) = self.size_if_named(tables::VAULTED, name)? {
+            RemoteChange::Recalled(name) => {
+                if let Some(size) = self.size_if_named(tables::OFFLOADED, name)? {
                     self.mark_spare(name.hash, size)?;
                 }
             }
-            VaultChange::Deleted(name) => self.undoom(name)?,
+            RemoteChange::Deleted(name) => self.undoom(name)?,
         }
         Ok(())
     }
 
     /// Queues the files that this commit made kept copies.
     pub(super) fn queue_newly_kept(&mut self) -> Result<(), Error> {
-        if self.outcome.usage.vault.is_none() {
+        if self.outcome.usage.remote.is_none() {
             return Ok(());
         }
         for hash in std::mem::take(&mut self.newly_kept) {
             let Some(copy) = self.rows.copy(hash)?.filter(|copy| copy.is_kept && copy.size > INLINE_MAX as u64) else { continue };
-            if !self.rows.has(tables::UNSENT, &hash.0)? && !self.rows.has(tables::VAULTED, &hash.0)? {
-                let serial = self.vault().serial.wrapping_add(1);
-                self.vault().serial = serial;
-                self.vault().unsent_bytes += copy.size;
+            if !self.rows.has(tables::UNSENT, &hash.0)? && !self.rows.has(tables::OFFLOADED, &hash.0)? {
+                let serial = self.remote().serial.wrapping_add(1);
+                self.remote().serial = serial;
+                self.remote().unsent_bytes += copy.size;
                 self.rows.insert(tables::UNSENT, &hash.0, serial);
             }
         }
         Ok(())
     }
 
-    /// Queues a vaulted payload again. Its object keeps its name, because backups of the data folder have that name.
+    /// Queues an offloaded payload again. Its object keeps its name, because backups of the data folder have that name.
     pub(super) fn send_again(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        let Some(serial) = self.take(tables::VAULTED, hash)? else { return Ok(()) };
-        self.vault().bytes -= size;
-        self.vault().unsent_bytes += size;
+        let Some(serial) = self.take(tables::OFFLOADED, hash)? else { return Ok(()) };
+        self.remote().bytes -= size;
+        self.remote().unsent_bytes += size;
         self.rows.insert(tables::UNSENT, &hash.0, serial);
         self.unmark_spare(hash)
     }
@@ -76,40 +76,40 @@ impl Batch<'_> {
     /// Dooms the object of a payload. An unsent one may exist too, if a crash came before its commit.
     pub(super) fn withdraw(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let serial = if let Some(serial) = self.take(tables::UNSENT, hash)? {
-            self.vault().unsent_bytes -= size;
+            self.remote().unsent_bytes -= size;
             serial
-        } else if let Some(serial) = self.take(tables::VAULTED, hash)? {
-            self.vault().bytes -= size;
+        } else if let Some(serial) = self.take(tables::OFFLOADED, hash)? {
+            self.remote().bytes -= size;
             self.unmark_spare(hash)?;
             serial
         } else {
             return Ok(());
         };
         self.rows.insert(tables::DOOMED, &tables::doomed_bytes(ObjectName { hash, serial }), ());
-        self.vault().doomed += 1;
+        self.remote().doomed += 1;
         Ok(())
     }
 
-    /// Removes the file of a vaulted payload. The caller has condemned it.
+    /// Removes the file of an offloaded payload. The caller has condemned it.
     pub(super) fn shed(&mut self, hash: ContentHash) -> Result<(), Error> {
         self.outcome.collected.push(hash);
         self.outcome.shed.push(hash);
         self.unmark_spare(hash)
     }
 
-    /// Whether the vault has a payload, and the disk does not.
-    pub(super) fn is_only_vaulted(&self, hash: ContentHash) -> Result<bool, Error> {
-        Ok(self.value(tables::VAULTED, hash)?.is_some() && !self.rows.has(tables::SPARE, &hash.0)?)
+    /// Whether the remote tier has a payload, and the disk does not.
+    pub(super) fn is_only_offloaded(&self, hash: ContentHash) -> Result<bool, Error> {
+        Ok(self.value(tables::OFFLOADED, hash)?.is_some() && !self.rows.has(tables::SPARE, &hash.0)?)
     }
 
     /// Drops the damaged one of file and object. Returns whether the payload is still here.
     pub(super) fn survives(&mut self, hash: ContentHash, size: u64, evidence: &Evidence) -> Result<bool, Error> {
-        let Some(serial) = self.value(tables::VAULTED, hash)? else { return Ok(false) };
+        let Some(serial) = self.value(tables::OFFLOADED, hash)? else { return Ok(false) };
         if !matches!(evidence, Evidence::Object(_)) {
             tracing::error!(%hash, "found a corrupt payload file; reading the payload from the object store instead");
             return if self.pins.condemn_files(hash) { self.shed(hash).map(|()| true) } else { Ok(true) };
         }
-        let (name, has_file) = (ObjectName { hash, serial }, !self.is_only_vaulted(hash)?);
+        let (name, has_file) = (ObjectName { hash, serial }, !self.is_only_offloaded(hash)?);
         tracing::error!(%name, "an object in the object store is missing or corrupt; the node stops using it, but does not delete it");
         self.withdraw(hash, size)?;
         // The error may lie in the tree on the disk. Then an operator can still upload the object again.
@@ -126,7 +126,7 @@ impl Batch<'_> {
     fn undoom(&mut self, name: ObjectName) -> Result<(), Error> {
         if self.rows.has(tables::DOOMED, &tables::doomed_bytes(name))? {
             self.rows.remove(tables::DOOMED, &tables::doomed_bytes(name));
-            self.vault().doomed -= 1;
+            self.remote().doomed -= 1;
         }
         Ok(())
     }
@@ -134,24 +134,24 @@ impl Batch<'_> {
     fn mark_spare(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         if !self.rows.has(tables::SPARE, &hash.0)? {
             self.rows.insert(tables::SPARE, &hash.0, size);
-            self.vault().spare_bytes += size;
+            self.remote().spare_bytes += size;
         }
         Ok(())
     }
 
     fn unmark_spare(&mut self, hash: ContentHash) -> Result<(), Error> {
         if let Some(size) = self.take(tables::SPARE, hash)? {
-            self.vault().spare_bytes -= size;
+            self.remote().spare_bytes -= size;
         }
         Ok(())
     }
 
-    fn vault(&mut self) -> &mut VaultUsage {
-        self.outcome.usage.vault.get_or_insert(VaultUsage { unseen: Some(ContentHash([0; 32])), ..VaultUsage::default() })
+    fn remote(&mut self) -> &mut RemoteUsage {
+        self.outcome.usage.remote.get_or_insert(RemoteUsage { unseen: Some(ContentHash([0; 32])), ..RemoteUsage::default() })
     }
 
     fn value(&self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
-        if self.outcome.usage.vault.is_none() { Ok(None) } else { Ok(self.rows.get(table, &hash.0)?.map(|row| row.value())) }
+        if self.outcome.usage.remote.is_none() { Ok(None) } else { Ok(self.rows.get(table, &hash.0)?.map(|row| row.value())) }
     }
 
     fn take(&mut self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {

@@ -21,23 +21,23 @@ const MAX_ANSWER: usize = 8 << 20;
 /// Most calls at once.
 const AT_ONCE: usize = 64;
 
-type VaultCall = (HttpRequest, oneshot::Sender<Result<HttpResponse, HttpError>>);
+type RemoteCall = (HttpRequest, oneshot::Sender<Result<HttpResponse, HttpError>>);
 
 #[derive(Debug)]
-pub(super) struct VaultClient {
-    calls: mpsc::Sender<VaultCall>,
+pub(super) struct RemoteClient {
+    calls: mpsc::Sender<RemoteCall>,
     allows_http: bool,
 }
 
 /// The calls that wait to be made.
-pub(crate) struct VaultCalls(mpsc::Receiver<VaultCall>);
+pub(crate) struct RemoteCalls(mpsc::Receiver<RemoteCall>);
 
-pub(super) fn channel() -> (VaultClient, VaultCalls) {
+pub(super) fn channel() -> (RemoteClient, RemoteCalls) {
     let (calls, receiver) = mpsc::channel(1);
-    (VaultClient { calls, allows_http: false }, VaultCalls(receiver))
+    (RemoteClient { calls, allows_http: false }, RemoteCalls(receiver))
 }
 
-impl HttpConnector for VaultClient {
+impl HttpConnector for RemoteClient {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).is_some_and(|value| value == "true");
         Ok(HttpClient::new(Self { calls: self.calls.clone(), allows_http }))
@@ -45,7 +45,7 @@ impl HttpConnector for VaultClient {
 }
 
 #[async_trait::async_trait]
-impl HttpService for VaultClient {
+impl HttpService for RemoteClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if !self.allows_http && request.uri().scheme_str() != Some("https") {
             return Err(HttpError::new_boxed(HttpErrorKind::Unknown, "http:// needs AWS_, GOOGLE_ or AZURE_ALLOW_HTTP=true".into()));
@@ -57,13 +57,13 @@ impl HttpService for VaultClient {
     }
 }
 
-impl VaultCalls {
-    /// Makes calls until the vault is dropped. Trusts the authorities of this machine.
+impl RemoteCalls {
+    /// Makes calls until the remote tier is dropped. Trusts the authorities of this machine.
     pub(crate) async fn run(mut self) {
         let connector = awc::Connector::new().timeout(TIMEOUT).rustls_0_23(tls::trusted_here());
         let client = &awc::Client::builder().connector(connector).disable_redirects().finish();
         // The caller may have given up.
-        let answer = |(request, answer): VaultCall| async move { drop(answer.send(call(client, request).await)) };
+        let answer = |(request, answer): RemoteCall| async move { drop(answer.send(call(client, request).await)) };
         stream::poll_fn(|context| self.0.poll_recv(context)).for_each_concurrent(AT_ONCE, answer).await;
     }
 }
@@ -83,7 +83,7 @@ async fn call(client: &awc::Client, request: HttpRequest) -> Result<HttpResponse
     response.body(body.into()).map_err(failed)
 }
 
-/// An error after which `object_store` repeats the request. Every request to the vault may be repeated.
+/// An error after which `object_store` repeats the request. Every request to the remote tier may be repeated.
 fn failed(why: impl Display) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Request, why.to_string().into())
 }

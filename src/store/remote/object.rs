@@ -9,7 +9,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault};
 use parking_lot::Mutex;
 
-use super::{MAX_RECALLS, ObjectName, VaultLink};
+use super::{MAX_RECALLS, ObjectName, RemoteLink};
 use crate::{Shared, reading, tables};
 
 /// Bytes of a reader's first request. Requests double while it reads on.
@@ -18,8 +18,8 @@ const FIRST_WINDOW: usize = 256 << 10;
 const MAX_WINDOW: usize = 4 << 20;
 
 /// An object, open for one reader.
-pub(crate) struct VaultObject {
-    link: Arc<VaultLink>,
+pub(crate) struct RemoteObject {
+    link: Arc<RemoteLink>,
     me: NodeId,
     pub(crate) name: ObjectName,
     size: u64,
@@ -28,21 +28,21 @@ pub(crate) struct VaultObject {
 }
 
 impl Shared {
-    /// The object of a payload, if it is vaulted. This makes no request.
-    pub(crate) fn object(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<VaultObject>>, StoreFault> {
-        if self.usage.lock().vault.is_none() {
+    /// The object of a payload, if it is offloaded. This makes no request.
+    pub(crate) fn object(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<RemoteObject>>, StoreFault> {
+        if self.usage.lock().remote.is_none() {
             return Ok(None);
         }
-        let Some(serial) = reading(|| Ok(self.view()?.get(tables::VAULTED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
+        let Some(serial) = reading(|| Ok(self.view()?.get(tables::OFFLOADED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
         let link =
-            Arc::clone(self.vault.get().ok_or_else(|| StoreFault("the payload is in an object store that is not configured".to_owned()))?);
+            Arc::clone(self.remote.get().ok_or_else(|| StoreFault("the payload is in an object store that is not configured".to_owned()))?);
         let (me, name) = (self.identity.lock().id, ObjectName { hash, serial });
-        Ok(Some(Arc::new(VaultObject { link, me, name, size, window: Mutex::default() })))
+        Ok(Some(Arc::new(RemoteObject { link, me, name, size, window: Mutex::default() })))
     }
 }
 
-impl VaultObject {
-    /// Asks the porter to bring the file back, unless too many wait for that.
+impl RemoteObject {
+    /// Asks the offloader to bring the file back, unless too many wait for that.
     pub(crate) fn recall(&self) {
         let mut recalls = self.link.recalls.lock();
         if recalls.len() < MAX_RECALLS {
@@ -50,22 +50,23 @@ impl VaultObject {
         }
     }
 
-    /// Fails with [`io::ErrorKind::InvalidData`] only if the vault says that the object is gone or has another length.
+    /// Fails with [`io::ErrorKind::InvalidData`] only if the remote tier says that the object is gone or has another
+    /// length.
     fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let (vault, name) = (self.link.usable(self.me).map_err(io::Error::other)?, self.name.to_string());
-        let why = match vault.read(&name, range.clone()) {
+        let (remote, name) = (self.link.usable(self.me).map_err(io::Error::other)?, self.name.to_string());
+        let why = match remote.read(&name, range.clone()) {
             Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
             Ok(_) => "the response has the wrong length".to_owned(),
             Err(error) => error.to_string(),
         };
         // A missing bucket or a confused proxy says "not found" too, but then also of the marker.
-        let is_lost = || vault.size(&name).is_ok_and(|size| size != Some(self.size));
+        let is_lost = || remote.size(&name).is_ok_and(|size| size != Some(self.size));
         let is_damaged = is_lost() && self.link.look(self.me).is_ok() && is_lost();
         Err(io::Error::new(if is_damaged { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, why))
     }
 }
 
-impl ReadAt for VaultObject {
+impl ReadAt for RemoteObject {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let (start, bytes) = &mut *self.window.lock();
         let end = *start + bytes.len() as u64;

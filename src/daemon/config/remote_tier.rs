@@ -26,7 +26,7 @@ impl Provider {
 
 /// A prefix in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VaultConfig {
+pub struct RemoteTierConfig {
     /// The API of the bucket.
     pub provider: Provider,
     /// The name of the bucket.
@@ -37,7 +37,7 @@ pub struct VaultConfig {
     pub variables: Vec<(String, Secret)>,
 }
 
-impl VaultConfig {
+impl RemoteTierConfig {
     pub(super) fn new(url: &str) -> Result<Self, ConfigError> {
         let malformed =
             || ConfigError("--payloads: use s3://BUCKET/PREFIX, gs://... or az://..., and put the credentials in the environment".into());

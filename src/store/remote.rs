@@ -12,10 +12,10 @@
 //!    marker has its own id. An outage of the object store does not count as data loss.
 //!
 //! The protocol core is unaware of the remote tier: it sees an offloaded payload as an ordinary local copy.
-//! `writer/commit/vaulting.rs` updates the tables.
+//! `writer/commit/offloading.rs` updates the tables.
 
 pub(crate) mod object;
-mod porter;
+mod offloader;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +32,7 @@ use tokio::task::spawn_blocking;
 
 use crate::Store;
 use crate::writer::queue::Request;
-pub use porter::Porter;
+pub use offloader::Offloader;
 
 /// The object that holds the id of the node.
 const MARKER: &str = "node";
@@ -40,11 +40,11 @@ const MARKER: &str = "node";
 const MAX_MARKER: u64 = 64;
 /// Most payloads that wait to come back to the disk.
 const MAX_RECALLS: usize = 64;
-/// The space that a node with a vault offers, in bytes. It outweighs disks, so the node keeps nearly everything.
+/// The space that a node with a remote tier offers, in bytes. It outweighs disks, so the node keeps nearly everything.
 pub(crate) const ENDLESS: u64 = 1 << 50;
 
 /// A prefix in an object store. All calls block, on the blocking pool of a runtime.
-pub trait Vault: Send + Sync {
+pub trait RemoteTier: Send + Sync {
     /// The length of an object; `None` if there is none.
     fn size(&self, name: &str) -> io::Result<Option<u64>>;
     /// Reads a range of an object.
@@ -55,9 +55,9 @@ pub trait Vault: Send + Sync {
     fn delete(&self, name: &str) -> io::Result<()>;
 }
 
-/// Why a node cannot use its vault.
+/// Why a node cannot use its remote tier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum VaultError {
+pub enum RemoteTierError {
     /// A request failed.
     #[error("{0}")]
     Failed(String),
@@ -67,21 +67,21 @@ pub enum VaultError {
          object `{MARKER}` under the prefix"
     )]
     Foreign(String, NodeId),
-    /// The folder has used a vault, and this one has no marker.
+    /// The folder has used a remote tier, and this one has no marker.
     #[error("the prefix has no object `{MARKER}`, so it does not hold this node's payloads; pass the prefix that the node used before")]
     Unmarked,
 }
 
-impl From<io::Error> for VaultError {
+impl From<io::Error> for RemoteTierError {
     fn from(error: io::Error) -> Self {
         Self::Failed(error.to_string())
     }
 }
 
-/// What a store has in its vault, as of the last commit.
+/// What a store has in its remote tier, as of the last commit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VaultUsage {
-    /// Bytes of the payloads in the vault.
+pub struct RemoteUsage {
+    /// Bytes of the payloads in the remote tier.
     pub bytes: u64,
     /// Those of them that are on the disk too.
     pub spare_bytes: u64,
@@ -91,7 +91,7 @@ pub struct VaultUsage {
     pub doomed: u64,
     /// The serial of the last object that was named.
     pub(crate) serial: u64,
-    /// Payloads from this hash on may be older than the vault, and not queued yet.
+    /// Payloads from this hash on may be older than the remote tier, and not queued yet.
     pub(crate) unseen: Option<ContentHash>,
 }
 
@@ -108,12 +108,12 @@ impl std::fmt::Display for ObjectName {
     }
 }
 
-/// What the porter tells the writer.
+/// What the offloader tells the writer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum VaultChange {
-    /// The folder has a vault from now on. Serials continue after this random number.
+pub(crate) enum RemoteChange {
+    /// The folder has a remote tier from now on. Serials continue after this random number.
     Attach(u64),
-    /// Queue the next payloads that are older than the vault.
+    /// Queue the next payloads that are older than the remote tier.
     Adopt,
     Sent(ObjectName),
     /// The file is durable again, and pinned.
@@ -121,78 +121,78 @@ pub(crate) enum VaultChange {
     Deleted(ObjectName),
 }
 
-/// A vault, and what the node remembers about it. None of it is on disk.
-pub(crate) struct VaultLink {
-    objects: Arc<dyn Vault>,
+/// A remote tier, and what the node remembers about it. None of it is on disk.
+pub(crate) struct RemoteLink {
+    objects: Arc<dyn RemoteTier>,
     /// The node that the marker named at the last look.
-    marked: Mutex<Result<NodeId, VaultError>>,
-    /// Why the porter's last round of sending and deleting failed.
-    stuck: Mutex<Option<VaultError>>,
+    marked: Mutex<Result<NodeId, RemoteTierError>>,
+    /// Why the offloader's last round of sending and deleting failed.
+    stuck: Mutex<Option<RemoteTierError>>,
     /// The sizes of objects that clients have read, at most [`MAX_RECALLS`].
     recalls: Mutex<BTreeMap<ObjectName, u64>>,
 }
 
-impl VaultLink {
+impl RemoteLink {
     /// Whether the marker was gone or another node's at the last answer. A spare file may be the only copy then.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(*self.marked.lock(), Err(VaultError::Unmarked | VaultError::Foreign(..)))
+        matches!(*self.marked.lock(), Err(RemoteTierError::Unmarked | RemoteTierError::Foreign(..)))
     }
 
     /// Reads the marker, and remembers the result. Blocks.
-    fn look(&self, me: NodeId) -> Result<(), VaultError> {
+    fn look(&self, me: NodeId) -> Result<(), RemoteTierError> {
         let read = || {
-            let size = self.objects.size(MARKER)?.ok_or(VaultError::Unmarked)?;
+            let size = self.objects.size(MARKER)?.ok_or(RemoteTierError::Unmarked)?;
             let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER))?;
             let named = text.trim_ascii().escape_ascii().to_string();
-            if named == me.to_string() { Ok(me) } else { Err(VaultError::Foreign(named, me)) }
+            if named == me.to_string() { Ok(me) } else { Err(RemoteTierError::Foreign(named, me)) }
         };
         let found = read();
-        if !(self.is_lost() && matches!(found, Err(VaultError::Failed(_)))) {
+        if !(self.is_lost() && matches!(found, Err(RemoteTierError::Failed(_)))) {
             self.marked.lock().clone_from(&found);
         }
         found.map(drop)
     }
 
-    /// The vault, if the last look allows its use. So readers fail at once while it is away, and hold no threads.
-    fn usable(&self, me: NodeId) -> Result<&dyn Vault, VaultError> {
+    /// The remote tier, if the last look allows its use. So readers fail at once while it is away, and hold no threads.
+    fn usable(&self, me: NodeId) -> Result<&dyn RemoteTier, RemoteTierError> {
         let named = self.marked.lock().clone()?;
-        if named == me { Ok(&*self.objects) } else { Err(VaultError::Foreign(named.to_string(), me)) }
+        if named == me { Ok(&*self.objects) } else { Err(RemoteTierError::Foreign(named.to_string(), me)) }
     }
 
-    /// Checks the marker at a start. Only a folder that is new to vaults writes one, or needs an answer. Blocks.
-    fn claim(&self, me: NodeId, is_new: bool) -> Result<(), VaultError> {
+    /// Checks the marker at a start. Only a folder that is new to remote tiers writes one, or needs an answer. Blocks.
+    fn claim(&self, me: NodeId, is_new: bool) -> Result<(), RemoteTierError> {
         match self.look(me) {
-            Err(VaultError::Unmarked) if is_new => {
+            Err(RemoteTierError::Unmarked) if is_new => {
                 let id = Bytes::from(me.to_string());
                 self.objects.write(MARKER, id.len() as u64, &|_| Ok(id.clone()))?;
                 self.look(me)
             }
-            Err(VaultError::Failed(_)) if !is_new => Ok(()),
+            Err(RemoteTierError::Failed(_)) if !is_new => Ok(()),
             looked => looked,
         }
     }
 }
 
 impl Store {
-    /// Gives the store its vault, before anything reads payloads. The folder needs this vault from then on.
-    pub async fn attach(&self, objects: Arc<dyn Vault>) -> Result<Porter, VaultError> {
-        let marked = Mutex::new(Err(VaultError::Failed("the ownership marker has not been read yet".into())));
-        let link = Arc::new(VaultLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
-        let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().vault.is_none());
+    /// Gives the store its remote tier, before anything reads payloads. The folder needs this remote tier from then on.
+    pub async fn attach(&self, objects: Arc<dyn RemoteTier>) -> Result<Offloader, RemoteTierError> {
+        let marked = Mutex::new(Err(RemoteTierError::Failed("the ownership marker has not been read yet".into())));
+        let link = Arc::new(RemoteLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
+        let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().remote.is_none());
         spawn_blocking(move || claiming.claim(me, is_new)).await.map_err(io::Error::other)??;
         // Random serials keep the new objects of a copied folder apart from those of its original.
         let random = blake3::derive_key("gossip-cdn 2026 serials of the vault", &self.shared.options.fresh_key);
-        self.change_vault(VaultChange::Attach(u64::from_be_bytes(crate::tables::halves::<8, 24>(&random).0))).await?;
-        Ok(Porter { store: self.clone(), link: Arc::clone(self.shared.vault.get_or_init(|| link)) })
+        self.change_remote(RemoteChange::Attach(u64::from_be_bytes(crate::tables::halves::<8, 24>(&random).0))).await?;
+        Ok(Offloader { store: self.clone(), link: Arc::clone(self.shared.remote.get_or_init(|| link)) })
     }
 
-    /// What is wrong with the vault at the moment.
-    pub fn vault_error(&self) -> Option<VaultError> {
-        let link = self.shared.vault.get()?;
+    /// What is wrong with the remote tier at the moment.
+    pub fn remote_error(&self) -> Option<RemoteTierError> {
+        let link = self.shared.remote.get()?;
         link.usable(self.identity().id).err().or_else(|| link.stuck.lock().clone())
     }
 
-    async fn change_vault(&self, change: VaultChange) -> io::Result<()> {
-        self.shared.queue.ask(|reply| Request::Vault(change, reply)).await.map_err(io::Error::other)
+    async fn change_remote(&self, change: RemoteChange) -> io::Result<()> {
+        self.shared.queue.ask(|reply| Request::RemoteTier(change, reply)).await.map_err(io::Error::other)
     }
 }
