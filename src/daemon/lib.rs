@@ -39,7 +39,7 @@ use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::{Audience, Service, Settings, jobs};
-use gossip_cdn_store::{Ailment, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
+use gossip_cdn_store::{Degraded, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
 use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
 use tokio::sync::oneshot;
@@ -151,14 +151,14 @@ struct RunningWriter {
 struct Health(Arc<AtomicBool>);
 
 impl Health {
-    fn check(&self, ailment: Option<Ailment>) -> Result<(), String> {
+    fn check(&self, degraded: Option<Degraded>) -> Result<(), String> {
         if self.0.load(Ordering::Relaxed) {
             return Err("The store of this node has failed; see its log.".into());
         }
-        let ailing = |Ailment { why, .. }| {
+        let degradation = |Degraded { why, .. }| {
             format!("The store cannot be written: {why}. Reads still work; the node retries until writes work again, without a restart.")
         };
-        ailment.map_or(Ok(()), |ailment| Err(ailing(ailment)))
+        degraded.map_or(Ok(()), |degraded| Err(degradation(degraded)))
     }
 
     /// A guard for a part that the node cannot do without. The part drops it when it ends.
@@ -442,7 +442,7 @@ fn serve(
     let origins = Origins::new(config.allow_origin.iter().chain(&config.public_url).cloned());
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
-    let ready = Ready::new(move || health.check(watched.ailment()));
+    let ready = Ready::new(move || health.check(watched.degraded()));
     let tls = tls(own_key(store).server(), Data::clone(&peers), certificate, renewed);
     let app = move || {
         let peers = Data::clone(&peers);

@@ -22,9 +22,9 @@ mod core;
 mod event_log;
 mod exchanged;
 mod handle;
-mod mending;
 mod persists;
 mod registrations;
+mod reopen;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +42,8 @@ pub use self::changes::Change;
 use self::changes::Changes;
 use self::core::{Core, Message, Task};
 pub use self::handle::{Handle, Inbox, Stopped, channel};
-use self::mending::{Backoff, mend};
 use self::registrations::Registrations;
+use self::reopen::{Backoff, reopen};
 use crate::peers::lan::RunningLan;
 use crate::peers::{Peers, Transfers};
 use gossip_cdn_server::clock::{self, Clock};
@@ -88,9 +88,9 @@ impl Driver {
         transfers: Transfers,
         lan: Option<RunningLan>,
     ) -> Result<Self, StoreFault> {
-        let Inbox { messages, delivered, settling, changes: feed, exchanged, alone } = inbox;
+        let Inbox { messages, delivered, history_persists, changes: feed, exchanged, alone } = inbox;
         let changes = Changes { feed, exchanged, me: store.identity().id };
-        let core = Core::new(build()?, clock, &store, changes, delivered, settling, alone);
+        let core = Core::new(build()?, clock, &store, changes, delivered, history_persists, alone);
         let committed = Arc::new(Notify::new());
         let told = Arc::clone(&committed);
         store.on_commit(move || told.notify_one());
@@ -102,8 +102,8 @@ impl Driver {
     /// Runs until the core has left the network, or every [`Handle`] is gone.
     pub async fn run(mut self) {
         let mut until: Option<Instant> = None;
-        let mut ailing = self.store.ailing();
-        let mut mending: Option<LocalBoxFuture<Backoff>> = None;
+        let mut degradation = self.store.watch_degraded();
+        let mut reopening: Option<LocalBoxFuture<Backoff>> = None;
         self.core.handle(Input::Tick);
         loop {
             if self.core.is_to_take_key()
@@ -111,8 +111,8 @@ impl Driver {
             {
                 self.core.fail(fault);
             }
-            if self.core.failed && mending.is_none() {
-                mending = Some(self.begin_mending());
+            if self.core.failed && reopening.is_none() {
+                reopening = Some(self.begin_reopening());
             }
             self.core.take_written();
             std::mem::take(&mut self.core.tasks).into_iter().for_each(|task| self.run_errand(task));
@@ -141,12 +141,12 @@ impl Driver {
                     Some(message) => self.on_messages(message),
                     None => return,
                 },
-                ailment = ailing.wait_for(Option::is_some), if is_well => {
-                    let why = ailment.ok().and_then(|ailment| ailment.clone()).map_or_else(String::new, |ailment| ailment.why);
+                degraded = degradation.wait_for(Option::is_some), if is_well => {
+                    let why = degraded.ok().and_then(|degraded| degraded.clone()).map_or_else(String::new, |degraded| degraded.why);
                     self.core.fail(StoreFault(why));
                 }
-                Some(time_limit) = OptionFuture::from(mending.as_mut()), if !leaving => {
-                    mending = None;
+                Some(time_limit) = OptionFuture::from(reopening.as_mut()), if !leaving => {
+                    reopening = None;
                     self.time_limit = time_limit;
                     self.resume();
                 }
@@ -159,13 +159,13 @@ impl Driver {
         }
     }
 
-    /// Cancels everything that the failed core asked for, drops the calls that still wait, and starts to mend the
+    /// Cancels everything that the failed core asked for, drops the calls that still wait, and starts to reopen the
     /// store.
-    fn begin_mending(&mut self) -> LocalBoxFuture<'static, Backoff> {
+    fn begin_reopening(&mut self) -> LocalBoxFuture<'static, Backoff> {
         self.actions.clear();
         self.room = None;
         self.core.let_all_go();
-        Box::pin(mend(self.store.clone(), std::mem::take(&mut self.time_limit)))
+        Box::pin(reopen(self.store.clone(), std::mem::take(&mut self.time_limit)))
     }
 
     /// Builds a new core from the store, which is open again.
@@ -175,7 +175,7 @@ impl Driver {
                 // The store is well again, so a later fault counts as a new one.
                 self.store.recovered();
                 node.resume(self.core.node.counters());
-                self.core.succeed(node, self.store.life());
+                self.core.succeed(node, self.store.generation());
             }
             Err(fault) => tracing::warn!(%fault, "the store is open again, but it cannot be read"),
         }
@@ -191,7 +191,7 @@ impl Driver {
         let mut node = (self.build)()?;
         node.follow(self.core.node.counters());
         tracing::info!(was = %self.core.node.id(), is = %node.id(), "the node continues with a new key");
-        self.core.succeed(node, self.store.life());
+        self.core.succeed(node, self.store.generation());
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, VersionId};
 use gossip_cdn_runtime::peers::{self, Relay};
-use gossip_cdn_store::Moment;
+use gossip_cdn_store::ReadView;
 
 use crate::blobs::Opened;
 use crate::{Error, Service};
@@ -32,13 +32,13 @@ pub struct Found {
     /// All live versions of the blob.
     pub record: Record,
     /// The store as of the commit that had this record, so that a concurrent overwrite cannot remove the bytes.
-    view: Cell<Option<Moment>>,
+    view: Cell<Option<ReadView>>,
 }
 
 impl Service {
     /// Finds the version `wanted` of a blob, or else its winner.
     pub fn find(&self, blob: BlobId, wanted: Option<VersionId>) -> Result<Found, Error> {
-        let (record, view) = self.store.moment(blob)?.ok_or(Error::UnknownBlob)?;
+        let (record, view) = self.store.read_view(blob)?.ok_or(Error::UnknownBlob)?;
         let version = match wanted {
             Some(wanted) => record.version(wanted).ok_or(Error::UnknownVersion)?,
             None => record.winner().ok_or(Error::UnknownBlob)?,

@@ -19,7 +19,7 @@ use parking_lot::RwLock;
 use redb::{Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use super::folder::faults::{Faults, Operation};
-use health::{Ailment, Health};
+use health::{Degraded, Health};
 use overlay::Overlay;
 
 /// The database of a store, which can be closed and opened again.
@@ -115,7 +115,7 @@ impl DatabaseFile {
     fn at<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         let file = self.file.read();
         let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
-        act(file).inspect_err(|error| self.health.ail(Ailment::of_io(error)))
+        act(file).inspect_err(|error| self.health.degrade(Degraded::of_io(error)))
     }
 }
 

@@ -354,11 +354,11 @@ mod tests {
         /// next run continues behind what it found, or begins anew if the tables have it.
         #[test]
         fn a_start_reads_what_was_reported_and_at_most_one_more(
-            lives in prop::collection::vec((any::<bool>(), prop::collection::vec((0..9000usize, 0..6u8), 0..16), 0..9000usize, any::<u8>()), 1..6),
+            runs in prop::collection::vec((any::<bool>(), prop::collection::vec((0..9000usize, 0..6u8), 0..16), 0..9000usize, any::<u8>()), 1..6),
         ) {
             let (_folder, path) = folder();
             let (mut database, mut appended) = (1, Vec::new());
-            for (goes_on, steps, torn, landed) in lives {
+            for (goes_on, steps, torn, landed) in runs {
                 let (mut journal, found) = open(&path, database);
                 prop_assert!(found == appended || found.split_last().is_some_and(|(_, before)| before == appended));
                 appended = found;

@@ -77,7 +77,7 @@ use redb::Error;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use database::health::Ailment;
+pub use database::health::Degraded;
 pub use folder::OpenError;
 pub use history::{History, HistorySize, PAGE_BYTES};
 pub use incoming::arriving::{Arriving, Stalled};
@@ -86,7 +86,7 @@ pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use multipart::{Multipart, PartWriter, Plan, StoredPart};
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 pub use payloads::damage::DamageCounts;
-pub use payloads::hot::read_at_hand;
+pub use payloads::hot::read_if_cached;
 pub use payloads::pins::Pin;
 pub use payloads::tree::{decode, groups};
 pub use payloads::{FirstReading, PayloadReader, PutError, ReadError};
@@ -173,7 +173,7 @@ impl Options {
     }
 }
 
-/// The identity of this node in one life.
+/// The identity of this node during one incarnation.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Ed25519 seed of its present key.
@@ -182,14 +182,14 @@ pub struct Identity {
     pub public: [u8; 32],
     /// The node id made from the public key.
     pub id: NodeId,
-    /// The number of this life, greater than that of any life before.
+    /// The incarnation number, greater than every earlier one.
     pub incarnation: u64,
     /// Its place in a closed network; `None` in an open one.
     pub papers: Option<Papers>,
 }
 
 impl Identity {
-    /// The identity of the node with that key, in that life. `papers` are those that it had before.
+    /// The identity of the node with that key and incarnation. `papers` are those that it had before.
     fn new(secret: [u8; 32], incarnation: u64, papers: Option<&Papers>, entry: Option<&Enrolment>) -> Self {
         let key = SecretKey::from(secret);
         let papers = papers.map(|papers| papers.renewed(&key, entry)).or_else(|| Some(entry?.papers(&key)));
@@ -260,7 +260,7 @@ pub struct Disk {
 
 /// A period in which no queued request is lost. It ends when the store fails and is opened again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Life(u64);
+pub struct Generation(u64);
 
 struct Shared {
     queue: Queue,
@@ -284,8 +284,9 @@ struct Shared {
     journal_backlog: AtomicU64,
     /// Whether a background checkpoint is running.
     is_checkpointing: AtomicBool,
-    /// How often the store was reopened since the start. Requests queued in one life are not written in a later one.
-    lives: AtomicU64,
+    /// How often the store was reopened since the start. Requests queued in one generation are not written in a later
+    /// one.
+    generations: AtomicU64,
     hasher: ItemHasher,
     options: Options,
     database: Database,
@@ -325,24 +326,24 @@ impl Store {
         Ok((Self { shared }, writer))
     }
 
-    /// Opens the store again, in a new life, after everything queued before was answered. Reads fail meanwhile. The
-    /// store counts as ailing until [`Self::recovered`].
+    /// Opens the store again, in a new generation, after everything queued before was answered. Reads fail meanwhile.
+    /// The store counts as degraded until [`Self::recovered`].
     pub async fn reopen(&self) -> Result<(), StoreFault> {
         self.shared.queue.ask(Request::Reopen).await
     }
 
-    /// Marks a reopened store as well. The caller has read from it what it needs.
+    /// Marks a reopened store as healthy. The caller has read from it what it needs.
     pub fn recovered(&self) {
         self.shared.database.health().recover();
     }
 
     /// Why the store cannot write at the moment; `None` if it can.
-    pub fn ailment(&self) -> Option<Ailment> {
-        self.shared.database.health().ailment()
+    pub fn degraded(&self) -> Option<Degraded> {
+        self.shared.database.health().degraded()
     }
 
-    /// Watches [`Self::ailment`].
-    pub fn ailing(&self) -> watch::Receiver<Option<Ailment>> {
+    /// Watches [`Self::degraded`].
+    pub fn watch_degraded(&self) -> watch::Receiver<Option<Degraded>> {
         self.shared.database.health().watch()
     }
 
@@ -350,7 +351,7 @@ impl Store {
     /// reserve, but at least 1 MiB and at most 64 MiB.
     pub fn is_too_full(&self) -> bool {
         let wanted = |disk: Disk| disk.reserve.clamp(LEAST, ENOUGH);
-        self.ailment().is_some_and(|ailment| ailment.no_room) && self.disk().is_ok_and(|disk| disk.free < wanted(disk))
+        self.degraded().is_some_and(|degraded| degraded.no_room) && self.disk().is_ok_and(|disk| disk.free < wanted(disk))
     }
 
     /// How often the store failed since the start, and how often it was opened again.
@@ -358,9 +359,9 @@ impl Store {
         self.shared.database.health().counts()
     }
 
-    /// The present life of the store. [`Self::reopen`] begins a new one.
-    pub fn life(&self) -> Life {
-        self.shared.life()
+    /// The present generation of the store. [`Self::reopen`] begins a new one.
+    pub fn generation(&self) -> Generation {
+        self.shared.generation()
     }
 
     /// The identity of this node. It changes with every opening, and when the node takes another key.
@@ -400,12 +401,12 @@ impl Store {
     }
 
     /// The committed record of a blob, and a view of its payloads as of the same commit.
-    pub fn moment(&self, blob: BlobId) -> Result<Option<(Record, Moment)>, StoreFault> {
+    pub fn read_view(&self, blob: BlobId) -> Result<Option<(Record, ReadView)>, StoreFault> {
         reading(|| {
             let noted = self.shared.damages.noted();
             let view = self.shared.view()?;
             let record = view.record(self.key(blob))?;
-            Ok(record.map(|record| (record, Moment { shared: Arc::clone(&self.shared), noted, view })))
+            Ok(record.map(|record| (record, ReadView { shared: Arc::clone(&self.shared), noted, view })))
         })
     }
 
@@ -487,15 +488,15 @@ impl Store {
     }
 }
 
-/// A blob as of one moment. Drop it soon: until then the database cannot reuse the pages of that moment.
-pub struct Moment {
+/// A snapshot for reading one blob. Drop it soon: until then the database cannot reuse its pages.
+pub struct ReadView {
     shared: Arc<Shared>,
     /// Damaged payloads that the view may still show, although they no longer count as here.
     noted: Noted,
     view: View,
 }
 
-impl Moment {
+impl ReadView {
     /// A payload of the blob for a client, like [`Store::payload`]. A payload that is read often comes from memory.
     pub fn payload(self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreFault> {
         let Self { shared, noted, view } = self;
@@ -552,8 +553,8 @@ impl Shared {
         self.recent.view(|| self.database.begin_read())
     }
 
-    fn life(&self) -> Life {
-        Life(self.lives.load(Ordering::Relaxed))
+    fn generation(&self) -> Generation {
+        Generation(self.generations.load(Ordering::Relaxed))
     }
 }
 

@@ -86,7 +86,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         space: Default::default(),
         remote: Default::default(),
         commits: 0.into(),
-        lives: 0.into(),
+        generations: 0.into(),
         identity: Mutex::new(identity.clone()),
         hasher,
         options: Options { new_key: None, entry: None, ..options },
@@ -97,7 +97,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
     let begin = || {
         // The uploads of these payloads ended with the previous process.
         let unowned = unowned(&shared.view()?)?;
-        committer.begin_life(identity, unowned.into_iter().collect(), invited)?;
+        committer.begin_generation(identity, unowned.into_iter().collect(), invited)?;
         sweep(&shared)
     };
     unless_damaged(begin).map_err(refused)?;
@@ -122,13 +122,14 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     Ok(journal)
 }
 
-/// The identity of this node in a new life of the same process. The key in memory is used only if the disk has none.
+/// The identity of this node in a new generation of the same process. The key in memory is used only if the disk has
+/// none.
 pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
     let options = Options { fresh_key: shared.identity.lock().secret, ..shared.options.clone() };
     identity(&shared.view()?, &options)
 }
 
-/// Cleans up after the first commit of a new life in the same process. Payloads of uploads under way stay.
+/// Cleans up after the first commit of a new generation in the same process. Payloads of uploads under way stay.
 pub(super) fn keep_pinned(shared: &Shared) -> Result<(), Error> {
     shared.pins.release_unpinned(unowned(&shared.view()?)?);
     sweep_unpinned(shared)
@@ -250,15 +251,15 @@ fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
     row.transpose().map_err(|_| Error::Corrupted("the journal's checksum key is not 32 bytes long".to_owned()))
 }
 
-/// The identity of this node in its next life.
+/// The identity of this node in its next incarnation.
 fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
     let known = rows.get(tables::META, tables::SECRET)?.and_then(|row| <[u8; 32]>::try_from(row.value()).ok());
-    let (secret, lives) = match known.filter(|_| options.new_key != Some(NewKey::Restored)) {
+    let (secret, incarnation) = match known.filter(|_| options.new_key != Some(NewKey::Restored)) {
         Some(secret) => (secret, rows.meta::<u64>(tables::INCARNATION)?.unwrap_or_default()),
         None => (options.fresh_key, 0),
     };
     let papers = rows.meta::<Papers>(tables::CREDENTIALS)?;
-    Ok(Identity::new(secret, lives.saturating_add(1), papers.as_ref(), options.entry.as_ref()))
+    Ok(Identity::new(secret, incarnation.saturating_add(1), papers.as_ref(), options.entry.as_ref()))
 }
 
 /// The same node with another key.
@@ -397,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_stays_and_the_incarnation_grows_with_every_life() {
+    fn identity_stays_and_the_incarnation_grows_with_every_start() {
         let dir = tempfile::tempdir().unwrap();
         let open = |options| Store::open(dir.path(), options).unwrap().0.identity();
         let first = open(options());

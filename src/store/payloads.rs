@@ -198,14 +198,15 @@ pub enum PutError {
 /// How often to look for a payload: it may be collected and come back between the look-up and the opening of its file.
 const LOOKS: usize = 3;
 
-/// Opens a payload. Looks for it in `moment` first, if that is given. `None` if it is not here or its copy is damaged.
-pub(super) fn open(shared: &Arc<Shared>, mut moment: Option<View>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreFault> {
+/// Opens a payload. Looks for it in `snapshot` first, if that is given. `None` if it is not here or its copy is
+/// damaged.
+pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreFault> {
     if shared.damages.is_noted(hash) {
         return Ok(None);
     }
     for _ in 0..LOOKS {
-        let moment = moment.take();
-        let size = match reading(|| look(&moment.map_or_else(|| shared.view(), Ok)?, hash))? {
+        let snapshot = snapshot.take();
+        let size = match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
             None => return Ok(None),
             Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
             Some(PayloadPlace::File(size)) => size,

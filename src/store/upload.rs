@@ -19,7 +19,7 @@ use super::folder::TempFile;
 use super::payloads::pins::Pin;
 use super::payloads::tree::{TREELESS_MAX, TreeHasher};
 use super::writer::queue::{PayloadRow, Request};
-use super::{Booking, INLINE_MAX, Life, Shared, Store};
+use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
 /// Bytes collected before they are written at once. A payload that needs a tree has several blocks.
 const BLOCK: usize = TREELESS_MAX;
@@ -33,8 +33,9 @@ pub struct Stored {
     pub sha256: Sha256Digest,
     /// Its length in bytes.
     pub size: u64,
-    /// The life in which it was stored. A record may name it only in this life: if the store fails, it may be lost.
-    pub life: Life,
+    /// The generation in which it was stored. A record may name it only in this generation: if the store fails, it may
+    /// be lost.
+    pub generation: Generation,
     /// Hold this until the record that names the payload is committed, or is given up.
     pub pin: Pin,
 }
@@ -112,14 +113,14 @@ impl Upload {
         }
         let hash = ContentHash::of(&bytes);
         let sha256 = Sha256Digest(Sha256::digest(&bytes).into());
-        let (pin, life) = (Pin::new(&shared, hash).with(booking), shared.life());
+        let (pin, generation) = (Pin::new(&shared, hash).with(booking), shared.generation());
         // The bytes stay in memory until thousands of rows go into the tables at once.
         bytes.shrink_to_fit();
         if let Err(bytes) = shared.pins.await_record(hash, bytes.into()) {
             let row = PayloadRow { hash, size, inline: Some(bytes), is_cache: false, _pin: Pin::new(&shared, hash) };
             shared.queue.send(Request::Payload(row, None)).await.map_err(io::Error::other)?;
         }
-        Ok(Stored { hash, sha256, size, life, pin })
+        Ok(Stored { hash, sha256, size, generation, pin })
     }
 }
 
@@ -142,12 +143,12 @@ fn place(
     outboard: Option<&TempFile>,
     booking: Booking,
 ) -> io::Result<Stored> {
-    let (pin, life) = (Pin::new(shared, hash), shared.life());
+    let (pin, generation) = (Pin::new(shared, hash), shared.generation());
     let row = PayloadRow { hash, size, inline: None, is_cache: false, _pin: Pin::new(shared, hash).with(booking) };
     shared.pins.wait_until_spared(hash);
     shared.folder.place(hash, data, outboard)?;
     Handle::current().block_on(shared.queue.send(Request::Payload(row, None))).map_err(io::Error::other)?;
-    Ok(Stored { hash, sha256, size, life, pin })
+    Ok(Stored { hash, sha256, size, generation, pin })
 }
 
 /// The file and tree of a payload of several blocks, as far as they are written.

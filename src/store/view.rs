@@ -595,9 +595,9 @@ mod tests {
 
     /// A record, and the bytes of its winner as of the same moment.
     fn read_at_once(store: &Store, n: u128) -> Option<(Record, Option<u64>)> {
-        let (record, moment) = store.moment(blob(n)).unwrap()?;
+        let (record, read_view) = store.read_view(blob(n)).unwrap()?;
         let hash = record.winner().and_then(|winner| winner.content.payload()).map(|payload| payload.hash);
-        let size = hash.and_then(|hash| moment.payload(hash).unwrap()).map(|payload| payload.size());
+        let size = hash.and_then(|hash| read_view.payload(hash).unwrap()).map(|payload| payload.size());
         Some((record, size))
     }
 

@@ -273,7 +273,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut writer) = Store::open(dir.path(), options()).unwrap();
         join(&store, &mut writer).await;
-        assert_eq!(store.commits(), 2, "the beginning of a life, and what the journal does not take");
+        assert_eq!(store.commits(), 2, "the start of a generation, and what the journal does not take");
         drop(store.persist(Persist::default()).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
@@ -319,7 +319,7 @@ mod tests {
         let behind = store.persist(persist(&[(blob(2), &record)])).await;
         assert!(behind.await.unwrap().is_err());
         assert_eq!(store.blob(blob(2)).unwrap(), None, "it can be read");
-        assert!(store.ailment().is_some());
+        assert!(store.degraded().is_some());
         store.close();
         assert_eq!(writer.join().unwrap(), Ok(()));
     }

@@ -48,7 +48,7 @@ fn all_hold(nodes: &[Node], payloads: u64) -> bool {
 }
 
 #[test]
-fn a_byte_flipped_in_a_payload_file_and_one_in_the_database_reach_no_reader_and_are_mended_from_another_node() {
+fn a_byte_flipped_in_a_payload_file_and_one_in_the_database_reach_no_reader_and_are_repaired_from_another_node() {
     let mut network = Network::of(3);
     let (large, small) = (noise(LARGE, 1), noise(3000, 2));
     let paths = [network.nodes[0].upload("large.bin", &large), network.nodes[1].upload("small.bin", &small)];

@@ -77,7 +77,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("local_health", "Lifeguard multiplier of the probe timeouts: 1 when healthy, 8 when overloaded", u64::from(status.local_health)),
         ("uploads_running", "Uploads in progress", service.blobs.uploads_running() as u64),
         ("incarnation", "Incarnation of this node", status.incarnation),
-        ("store_ailing", "1 while the store cannot be written", u64::from(service.store.ailment().is_some())),
+        ("store_ailing", "1 while the store cannot be written", u64::from(service.store.degraded().is_some())),
         ("uptime_seconds", "Seconds since the start", state.started.elapsed().as_secs()),
     ];
     for (name, help, value) in shown {

@@ -9,13 +9,13 @@ use gossip_cdn_protocol::io::{ClientCall, Fetch, OwnCall, PeerCall, Refusal, Tar
 use gossip_cdn_protocol::lan::Heartbeat;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Join, Request};
 use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreFault};
-use gossip_cdn_store::{Life, Store};
+use gossip_cdn_store::{Generation, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::event_log::EventLog;
-use super::handle::Settling;
+use super::handle::HistoryPersists;
 use super::persists::{Persists, Writing};
 use gossip_cdn_server::clock::Clock;
 
@@ -26,8 +26,8 @@ type Look = Box<dyn FnOnce(&Node<Store>, Now) + Send>;
 
 /// A message to the core.
 pub(super) enum Message {
-    /// A command, the life of the store that it relies on, and where to send the reply.
-    Command(Command, Option<Life>, oneshot::Sender<Reply>),
+    /// A command, the generation of the store that it relies on, and where to send the reply.
+    Command(Command, Option<Generation>, oneshot::Sender<Reply>),
     /// A function that reads the core.
     Look(Look),
     /// A peer's request, and where to send the answer.
@@ -53,9 +53,9 @@ pub(super) struct Core {
     commands: BTreeMap<ClientCall, oneshot::Sender<Reply>>,
     requests: BTreeMap<PeerCall, oneshot::Sender<Result<Envelope<Answer>, Refusal>>>,
     next_call: u64,
-    life: Life,
+    generation: Generation,
     delivered: watch::Sender<u64>,
-    settling: watch::Sender<Settling>,
+    history_persists: watch::Sender<HistoryPersists>,
     alone: Arc<AtomicBool>,
     pub(super) tasks: Vec<Task>,
     /// When the core wants its next tick.
@@ -77,7 +77,7 @@ impl Core {
         store: &Store,
         changes: Changes,
         delivered: watch::Sender<u64>,
-        settling: watch::Sender<Settling>,
+        history_persists: watch::Sender<HistoryPersists>,
         alone: Arc<AtomicBool>,
     ) -> Self {
         Self {
@@ -88,9 +88,9 @@ impl Core {
             commands: BTreeMap::new(),
             requests: BTreeMap::new(),
             next_call: 0,
-            life: store.life(),
+            generation: store.generation(),
             delivered,
-            settling,
+            history_persists,
             alone,
             tasks: Vec::new(),
             deadline: None,
@@ -137,7 +137,7 @@ impl Core {
     pub(super) fn let_go(&mut self) {
         self.tasks.clear();
         self.persists.let_go();
-        self.settling.send_modify(|settling| settling.done = settling.asked);
+        self.history_persists.send_modify(|history_persists| history_persists.done = history_persists.asked);
     }
 
     /// The same, but also drops the calls that still wait.
@@ -149,9 +149,9 @@ impl Core {
     }
 
     /// Replaces the core with one that was built from what is on disk.
-    pub(super) fn succeed(&mut self, node: Node<Store>, life: Life) {
+    pub(super) fn succeed(&mut self, node: Node<Store>, generation: Generation) {
         self.changes.me = node.id();
-        (self.node, self.life, self.failed, self.key_taken) = (node, life, false, false);
+        (self.node, self.generation, self.failed, self.key_taken) = (node, generation, false, false);
         self.handle(Input::Tick);
     }
 
@@ -161,7 +161,7 @@ impl Core {
             && let Some((Writing { token, history, told, .. }, result)) = self.persists.written()
         {
             self.changes.tell(told.into_iter().filter(|_| result.is_ok()));
-            self.settling.send_modify(|settling| settling.done += history);
+            self.history_persists.send_modify(|history_persists| history_persists.done += history);
             self.handle(Input::Persisted(token, result));
         }
     }
@@ -169,9 +169,9 @@ impl Core {
     pub(super) fn on_message(&mut self, message: Message) {
         self.next_call += 1;
         match message {
-            Message::Command(command, life, reply) => {
+            Message::Command(command, generation, reply) => {
                 let call = ClientCall(self.next_call);
-                if life.is_some_and(|life| life != self.life) {
+                if generation.is_some_and(|generation| generation != self.generation) {
                     let fault = StoreFault("it was reopened after the payload arrived".to_owned());
                     // The client may be gone.
                     reply.send(Reply::Write(Err(WriteFault::Store(fault)))).ok();
@@ -205,7 +205,7 @@ impl Core {
         let changes = |output: &Output| if let Output::Persist(persist) = output { persist.history.len() as u64 } else { 0 };
         let asked: u64 = outputs.iter().map(changes).sum();
         if asked > 0 {
-            self.settling.send_modify(|settling| settling.asked += asked);
+            self.history_persists.send_modify(|history_persists| history_persists.asked += asked);
         }
         self.alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         outputs.drain(..).for_each(|output| self.perform(output));

@@ -16,7 +16,7 @@ use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault, VersionId};
 use gossip_cdn_server::events::Feed;
-use gossip_cdn_store::{History, Life, Store};
+use gossip_cdn_store::{Generation, History, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::changes::Change;
@@ -37,7 +37,7 @@ pub struct Handle {
     store: Store,
     messages: mpsc::Sender<Message>,
     delivered: watch::Receiver<u64>,
-    settling: watch::Receiver<Settling>,
+    history_persists: watch::Receiver<HistoryPersists>,
     changes: Feed<Change>,
     exchanged: Exchanged,
     /// Whether the core knows no other live member.
@@ -49,7 +49,7 @@ pub struct Handle {
 pub struct Inbox {
     pub(super) messages: mpsc::Receiver<Message>,
     pub(super) delivered: watch::Sender<u64>,
-    pub(super) settling: watch::Sender<Settling>,
+    pub(super) history_persists: watch::Sender<HistoryPersists>,
     pub(super) changes: Feed<Change>,
     pub(super) exchanged: Exchanged,
     pub(super) alone: Arc<AtomicBool>,
@@ -60,7 +60,7 @@ pub struct Inbox {
 ///
 /// Uploads do not count, so a reader of messages does not wait for them.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Settling {
+pub(super) struct HistoryPersists {
     pub(super) asked: u64,
     pub(super) done: u64,
 }
@@ -69,19 +69,19 @@ pub(super) struct Settling {
 pub fn channel(store: Store) -> (Handle, Inbox) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING);
     let (telling, delivered) = watch::channel(0);
-    let (settle, settling) = watch::channel(Settling::default());
+    let (count_persists, history_persists) = watch::channel(HistoryPersists::default());
     let (changes, exchanged) = (Feed::default(), Exchanged::default());
     let alone = Arc::default();
     let handle = Handle {
         store,
         messages: sender,
         delivered,
-        settling,
+        history_persists,
         changes: changes.clone(),
         exchanged: exchanged.clone(),
         alone: Arc::clone(&alone),
     };
-    (handle, Inbox { messages: receiver, delivered: telling, settling: settle, changes, exchanged, alone })
+    (handle, Inbox { messages: receiver, delivered: telling, history_persists: count_persists, changes, exchanged, alone })
 }
 
 impl Handle {
@@ -97,8 +97,8 @@ impl Handle {
         self.command_in(command, None).await
     }
 
-    async fn command_in(&self, command: Command, life: Option<Life>) -> Result<Reply, Stopped> {
-        self.ask(|reply| Message::Command(command, life, reply)).await
+    async fn command_in(&self, command: Command, generation: Option<Generation>) -> Result<Reply, Stopped> {
+        self.ask(|reply| Message::Command(command, generation, reply)).await
     }
 
     /// Passes a request of another node to the core and returns the answer.
@@ -117,10 +117,10 @@ impl Handle {
     }
 
     /// Writes, deletes or restores a blob. Resolves when the write is durable on as many nodes as it asks for, or at
-    /// its timeout. `life` is the life of the store in which the payload was stored here. In a later life the write
-    /// fails, because the payload may be missing.
-    pub async fn write(&self, write: Write, life: Option<Life>) -> Result<Written, WriteFault> {
-        match self.command_in(Command::Write(write), life).await {
+    /// its timeout. `generation` is the generation of the store in which the payload was stored here. In a later
+    /// generation the write fails, because the payload may be missing.
+    pub async fn write(&self, write: Write, generation: Option<Generation>) -> Result<Written, WriteFault> {
+        match self.command_in(Command::Write(write), generation).await {
             Ok(Reply::Write(result)) => result,
             Ok(_) | Err(Stopped) => Err(WriteFault::Store(StoreFault(Stopped.to_string()))),
         }
@@ -264,10 +264,10 @@ impl Handle {
 
     /// The message history of this node, if it has one. Waits until everything that was acknowledged so far is on disk.
     pub async fn history(&self) -> Result<Option<History>, StoreFault> {
-        let mut settling = self.settling.clone();
-        let asked = settling.borrow().asked;
+        let mut history_persists = self.history_persists.clone();
+        let asked = history_persists.borrow().asked;
         // A driver that has ended asks for nothing more.
-        drop(settling.wait_for(|settling| settling.done >= asked).await);
+        drop(history_persists.wait_for(|history_persists| history_persists.done >= asked).await);
         self.store.history()
     }
 

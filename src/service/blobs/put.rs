@@ -112,14 +112,14 @@ impl Blobs {
     }
 
     async fn put(&self, blob: Option<BlobId>, arrived: Arrived, condition: &Condition, copies: Copies) -> Result<Written, Error> {
-        let Arrived { stored: Stored { hash, sha256, size, life, pin }, media_type, file_name, object } = arrived;
+        let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, file_name, object } = arrived;
         let payload = Payload { hash, sha256, size, media_type, file_name, object };
         let write = Write { blob, change: Change::Put(payload), condition: None, copies: copies.wanted, timeout: copies.timeout };
         if condition.is_named() {
             // An earlier attempt may have succeeded at a node that is gone. Then these are the only bytes.
             self.store.save_ahead(hash).await?;
         }
-        let written = self.write(write, condition, Some(life)).await;
+        let written = self.write(write, condition, Some(generation)).await;
         // From here on, only a record can keep the payload.
         drop(pin);
         let written = written.map_err(|error| {

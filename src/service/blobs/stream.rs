@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use super::buffers::Buffer;
 use super::open::Wanted;
 use gossip_cdn_runtime::peers::Relay;
-use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_at_hand};
+use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_if_cached};
 
 /// The first chunk of a body.
 const FIRST_CHUNK: u64 = 64 << 10;
@@ -122,7 +122,7 @@ async fn checked(reading: FirstReading, offset: u64, length: usize) -> Result<By
 /// Reads up to `length` bytes, at least one. A file that ends early is an error, because its length was announced.
 async fn read_file(file: Arc<File>, offset: u64, length: usize) -> io::Result<Bytes> {
     let mut buffer = Buffer::new(length.min(AT_ONCE));
-    if let Some(found) = read_at_hand(&file, offset, buffer.room()) {
+    if let Some(found) = read_if_cached(&file, offset, buffer.room()) {
         return Ok(buffer.filled(found));
     }
     drop(buffer);
@@ -162,7 +162,7 @@ mod tests {
         let (file, bytes) = file(1 << 20);
         let mut buffer = vec![0; 1 << 20];
         // The file was just written, so it is in memory. Some file systems cannot tell; then there is nothing to check.
-        if read_at_hand(&file, 0, &mut buffer).is_some() {
+        if read_if_cached(&file, 0, &mut buffer).is_some() {
             let chunk = read_file(file, 0, 1 << 20).await.unwrap();
             assert!(chunk.len() <= AT_ONCE && chunk[..] == bytes[..chunk.len()]);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::io::{Change, Write, WriteFault, Written};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, VersionId, conditional};
-use gossip_cdn_store::Life;
+use gossip_cdn_store::Generation;
 
 use super::Blobs;
 use crate::Error;
@@ -68,9 +68,10 @@ impl Condition {
 }
 
 impl Blobs {
-    /// Writes if the condition holds, which the history decides. See [`gossip_cdn_runtime::driver::Handle::write`] for `life`.
-    pub(super) async fn write(&self, write: Write, condition: &Condition, life: Option<Life>) -> Result<Written, WriteFault> {
-        self.driver.write(Write { condition: condition.rule.clone(), ..write }, life).await
+    /// Writes if the condition holds, which the history decides. See [`gossip_cdn_runtime::driver::Handle::write`] for
+    /// `generation`.
+    pub(super) async fn write(&self, write: Write, condition: &Condition, generation: Option<Generation>) -> Result<Written, WriteFault> {
+        self.driver.write(Write { condition: condition.rule.clone(), ..write }, generation).await
     }
 
     /// Waits until the live members serve this node's record of the blob, also in lists, but for a second at most.

@@ -10,14 +10,14 @@ use tokio::sync::watch;
 
 /// Why the store cannot write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ailment {
+pub struct Degraded {
     /// The error that the disk reported.
     pub why: String,
     /// Whether the disk was full.
     pub no_room: bool,
 }
 
-impl Ailment {
+impl Degraded {
     pub(crate) fn of_io(error: &io::Error) -> Self {
         Self { why: error.to_string(), no_room: is_full(error) }
     }
@@ -35,7 +35,7 @@ fn is_full(error: &io::Error) -> bool {
 /// The health of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    ailment: watch::Sender<Option<Ailment>>,
+    degraded: watch::Sender<Option<Degraded>>,
     /// Errors since the start.
     errors: AtomicU64,
     reopenings: AtomicU64,
@@ -43,21 +43,21 @@ pub(crate) struct Health {
 
 impl Health {
     /// Reports an error.
-    pub(crate) fn ail(&self, ailment: Ailment) {
-        self.ailment.send_if_modified(|known| {
+    pub(crate) fn degrade(&self, degraded: Degraded) {
+        self.degraded.send_if_modified(|known| {
             let is_first = known.is_none();
             if is_first {
-                tracing::error!("the store is degraded: {}; reads still work, but writes fail until it is reopened", ailment.why);
+                tracing::error!("the store is degraded: {}; reads still work, but writes fail until it is reopened", degraded.why);
                 self.errors.fetch_add(1, Ordering::Relaxed);
-                *known = Some(ailment);
+                *known = Some(degraded);
             }
             is_first
         });
     }
 
-    /// Marks the store as well: it can write again.
+    /// Marks the store as healthy: it can write again.
     pub(crate) fn recover(&self) {
-        if self.ailment.send_replace(None).is_some() {
+        if self.degraded.send_replace(None).is_some() {
             tracing::info!("the store has recovered and accepts writes again");
         }
     }
@@ -67,12 +67,12 @@ impl Health {
         self.reopenings.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn watch(&self) -> watch::Receiver<Option<Ailment>> {
-        self.ailment.subscribe()
+    pub(crate) fn watch(&self) -> watch::Receiver<Option<Degraded>> {
+        self.degraded.subscribe()
     }
 
-    pub(crate) fn ailment(&self) -> Option<Ailment> {
-        self.ailment.borrow().clone()
+    pub(crate) fn degraded(&self) -> Option<Degraded> {
+        self.degraded.borrow().clone()
     }
 
     /// How often the store failed, and how often it was reopened.

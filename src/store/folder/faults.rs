@@ -150,8 +150,8 @@ mod tests {
             let mut upload = self.store.upload();
             upload.write(bytes.clone().into()).await.map_err(|error| error.to_string())?;
             let stored = upload.finish().await.map_err(|error| error.to_string())?;
-            if stored.life != self.store.life() {
-                return Err("another life".into());
+            if stored.generation != self.store.generation() {
+                return Err("another generation".into());
             }
             let record = write(&Record::default(), 1, 5, content(&bytes, None));
             self.change(persist(&[(blob(n), &record)])).await?;
@@ -205,7 +205,7 @@ mod tests {
                 while let Err(why) = self.step(n).await {
                     self.refused += 1;
                     assert!(self.refused < 20, "{why}");
-                    if self.store.ailment().is_some() {
+                    if self.store.degraded().is_some() {
                         self.check(&self.store);
                         while self.store.reopen().await.is_err() {
                             self.check(&self.store);
@@ -235,7 +235,7 @@ mod tests {
             tried.faults.plan(|plan| plan.failing = Some((first, many)));
             tried.run(STEPS).await;
             tried.faults.plan(|plan| plan.failing = None);
-            assert!(tried.refused > 0 || tried.store.ailment().is_none(), "operation {first} fails somebody");
+            assert!(tried.refused > 0 || tried.store.degraded().is_none(), "operation {first} fails somebody");
             tried.check(&tried.store);
             assert_eq!((tried.blobs.len(), tried.messages), (4, 4));
             // Simulate a power cut now, and an opening by another process.
@@ -260,7 +260,7 @@ mod tests {
         tried.faults.plan(|plan| plan.failing = Some((plan.count + 1, u64::MAX)));
         scrub.start();
         let reopen = async {
-            tried.store.ailing().wait_for(Option::is_some).await.unwrap();
+            tried.store.watch_degraded().wait_for(Option::is_some).await.unwrap();
             assert!(tried.store.reopen().await.is_err() && scrub.state().running);
             tried.faults.plan(|plan| plan.failing = None);
             tried.store.reopen().await.unwrap();
@@ -282,12 +282,12 @@ mod tests {
     async fn a_fault_of_a_read_is_noticed_and_what_is_here_is_read_once_the_disk_can_be() {
         let mut tried = Tried::new();
         tried.run(4).await;
-        assert_eq!(tried.store.ailment(), None);
+        assert_eq!(tried.store.degraded(), None);
         // Reopen the store, so that it has nothing in memory.
         tried.store.reopen().await.unwrap();
         tried.faults.plan(|plan| plan.unreadable = true);
         let hidden = tried.store.list(&crate::ListQuery::default()).is_err() || tried.store.reopen().await.is_err();
-        assert!(hidden && tried.store.ailment().is_some_and(|ailment| ailment.why.contains("as planned")));
+        assert!(hidden && tried.store.degraded().is_some_and(|degraded| degraded.why.contains("as planned")));
         tried.faults.plan(|plan| plan.unreadable = false);
         tried.store.reopen().await.unwrap();
         tried.check(&tried.store);

@@ -516,7 +516,7 @@ async fn records_and_history_of_one_persist_are_durable_together_or_not_at_all()
         let durable = store.persist(bad).await;
         let writer = start(writer);
         assert!(durable.await.unwrap().is_err());
-        assert!(store.ailment().is_some(), "what contradicts the history is written by nobody");
+        assert!(store.degraded().is_some(), "what contradicts the history is written by nobody");
         assert!(store.history().unwrap().is_none() && store.blob(blob(1)).unwrap().is_none());
         store.close();
         writer.join().unwrap().unwrap();

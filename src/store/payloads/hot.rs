@@ -67,7 +67,7 @@ impl Hot {
             PayloadReader::Inline(bytes) => (Bytes::copy_from_slice(bytes), Evidence::Inline),
             PayloadReader::File { file, .. } => {
                 let mut bytes = vec![0; length];
-                if read_at_hand(file, 0, &mut bytes) != Some(length) {
+                if read_if_cached(file, 0, &mut bytes) != Some(length) {
                     return Ok(reader);
                 }
                 (bytes.into(), Evidence::File(Arc::clone(file)))
@@ -84,14 +84,14 @@ impl Hot {
 
 /// Reads from `offset` on what the system has in memory. `None` if that is nothing, or if the system cannot tell.
 #[cfg(target_os = "linux")]
-pub fn read_at_hand(file: &File, offset: u64, buffer: &mut [u8]) -> Option<usize> {
+pub fn read_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> Option<usize> {
     let mut buffers = [io::IoSliceMut::new(buffer)];
     rustix::io::preadv2(file, &mut buffers, offset, rustix::io::ReadWriteFlags::NOWAIT).ok().filter(|found| *found > 0)
 }
 
 /// Reads from `offset` on what the system has in memory. `None` if that is nothing, or if the system cannot tell.
 #[cfg(not(target_os = "linux"))]
-pub fn read_at_hand(_: &File, _: u64, _: &mut [u8]) -> Option<usize> {
+pub fn read_if_cached(_: &File, _: u64, _: &mut [u8]) -> Option<usize> {
     None
 }
 

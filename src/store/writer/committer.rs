@@ -21,7 +21,7 @@ use redb::Error;
 use super::checkpoint::{self, Checkpoint, Checkpointed};
 use super::commit::{Batch, Damaged, Outcome};
 use super::queue::{Request, answer};
-use crate::database::health::Ailment;
+use crate::database::health::Degraded;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
 use crate::{Identity, Shared, opening, store_error, tables, unless_damaged};
@@ -41,9 +41,9 @@ impl Committer {
         Self { shared, journal, error: None, checkpoint: None }
     }
 
-    /// Makes the first commit of a life, with the identity of this node. No record claims the payloads in `released`.
-    /// `contacts` are addresses of nodes that it has to meet.
-    pub(crate) fn begin_life(
+    /// Makes the first commit of a generation, with the identity of this node. No record claims the payloads in
+    /// `released`. `contacts` are addresses of nodes that it has to meet.
+    pub(crate) fn begin_generation(
         &mut self,
         identity: Identity,
         released: BTreeSet<ContentHash>,
@@ -74,11 +74,11 @@ impl Committer {
             tracing::debug!(%error, "the running checkpoint failed too");
         }
         let shared = &self.shared;
-        shared.database.health().ail(Ailment::of(error));
+        shared.database.health().degrade(Degraded::of(error));
         // Condemned payloads are not collected any more. Uploads that wait for that continue, and are refused.
         shared.pins.spare_all();
         shared.database.open_read_only(shared.folder.database());
-        let why = shared.database.health().ailment().map_or_else(|| error.to_string(), |ailment| ailment.why);
+        let why = shared.database.health().degraded().map_or_else(|| error.to_string(), |degraded| degraded.why);
         self.error = Some(StoreFault(why));
     }
 
@@ -89,7 +89,7 @@ impl Committer {
         match self.open_again() {
             Ok(()) => {
                 self.error = None;
-                self.shared.lives.fetch_add(1, Ordering::Relaxed);
+                self.shared.generations.fetch_add(1, Ordering::Relaxed);
                 self.shared.database.health().note_reopening();
                 Ok(())
             }
@@ -104,7 +104,7 @@ impl Committer {
         self.journal = opening::reopen(&self.shared)?;
         unless_damaged(|| {
             let identity = opening::identity_again(&self.shared)?;
-            self.begin_life(identity, BTreeSet::new(), None)?;
+            self.begin_generation(identity, BTreeSet::new(), None)?;
             opening::keep_pinned(&self.shared)
         })
     }

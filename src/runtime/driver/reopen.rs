@@ -36,7 +36,7 @@ impl Backoff {
 }
 
 /// Reopens the store, and retries until that succeeds. Nothing that was queued before is written.
-pub(super) async fn mend(store: Store, mut time_limit: Backoff) -> Backoff {
+pub(super) async fn reopen(store: Store, mut time_limit: Backoff) -> Backoff {
     loop {
         tokio::time::sleep(time_limit.next()).await;
         while store.is_too_full() {
