@@ -4,8 +4,8 @@
 use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use gossip_cdn_protocol::item::ItemHasher;
-use gossip_cdn_protocol::sketch::{Decoder, Sketch, SketchHasher};
+use gossip_cdn_protocol::model::item::ItemHasher;
+use gossip_cdn_protocol::model::sketch::{Decoder, Sketch, SketchHasher};
 use gossip_cdn_protocol::wire::RecordEntry;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version};
 use uuid::Uuid;
@@ -85,7 +85,7 @@ fn sketches(criterion: &mut Criterion) {
     });
     for differences in [1_usize, 12, 100, 2000] {
         let (theirs, ours) = (sketch(items(0, 10_000 + differences)), sketch(items(0, 10_000)));
-        let cells = gossip_cdn_protocol::sketch::cells_for(differences).min(4096);
+        let cells = gossip_cdn_protocol::model::sketch::cells_for(differences).min(4096);
         group.throughput(Throughput::Elements(differences as u64));
         group.bench_function(format!("decode {differences}"), |bench| {
             bench.iter_batched_ref(

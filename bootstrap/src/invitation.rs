@@ -6,7 +6,7 @@
 
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::admission::{FORMAT, Invitation};
+use gossip_cdn_protocol::model::admission::{FORMAT, Invitation};
 use gossip_cdn_protocol::wire::Join;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::clock::Clock;

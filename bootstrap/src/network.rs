@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gossip_cdn_protocol::horizon::Horizon;
+use gossip_cdn_protocol::model::horizon::Horizon;
 use gossip_cdn_protocol::wire::{Envelope, Introduction, Join, VERSION};
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_server::clock::Clock;

@@ -290,7 +290,7 @@ fn remember_exchanges(exchanges: &mut BTreeMap<NodeId, Now>, now: Now, exchanged
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::PublicKey;
-    use gossip_cdn_protocol::summary::Root;
+    use gossip_cdn_protocol::model::summary::Root;
     use uuid::Uuid;
 
     use super::*;

@@ -8,7 +8,7 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Bytes, Data, Json, Payload, PayloadConfig};
 use actix_web::{FromRequest as _, HttpMessage, HttpRequest, HttpResponse, get, post};
 use gossip_cdn_protocol::MemberState;
-use gossip_cdn_protocol::horizon::Horizon;
+use gossip_cdn_protocol::model::horizon::Horizon;
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Join, Program, SMALL_CALL, VERSION};
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_server::events::Streams;

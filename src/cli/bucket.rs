@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
-use gossip_cdn_protocol::object::Object;
+use gossip_cdn_protocol::model::object::Object;
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};

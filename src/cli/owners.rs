@@ -6,7 +6,7 @@ use std::str::FromStr;
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::owner::{MAX_NAME, is_name};
+use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
 use serde_json::Value;
 
 use super::client::{Client, collect};

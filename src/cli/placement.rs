@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_protocol::placement::layout::CopyCount;
+use gossip_cdn_protocol::model::layout::CopyCount;
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};

@@ -2,7 +2,7 @@
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_protocol::grant::{GrantId, Rights, SignedGrant};
+use gossip_cdn_protocol::model::grant::{GrantId, Rights, SignedGrant};
 use serde_json::Value;
 
 use super::address::BlobName;

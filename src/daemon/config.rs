@@ -18,11 +18,11 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use clap::Args;
-use gossip_cdn_protocol::admission::{self, Invitation};
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
-use gossip_cdn_protocol::member::{MAX_ADDRESS, is_base_url};
-use gossip_cdn_protocol::object;
-use gossip_cdn_protocol::placement::layout::{CopyCount, MAX_ZONE, PlacementConfig};
+use gossip_cdn_protocol::model::admission::{self, Invitation};
+use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
+use gossip_cdn_protocol::model::member::{MAX_ADDRESS, is_base_url};
+use gossip_cdn_protocol::model::object;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::admin_token::AdminToken;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};

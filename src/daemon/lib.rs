@@ -29,7 +29,7 @@ use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
 use futures_util::future::join_all;
 use gossip_cdn_http as http;
-use gossip_cdn_protocol::admission::{Enrolment, OwnerKey};
+use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
 use gossip_cdn_server::admin_token::AdminToken;
 use gossip_cdn_server::certificate::Certificate;

@@ -21,7 +21,7 @@ use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::grant::{Invalid, Right, Share};
+use gossip_cdn_protocol::model::grant::{Invalid, Right, Share};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::links::is_opened_by_link;
 use gossip_cdn_server::transport::Transport;

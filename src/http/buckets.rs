@@ -5,7 +5,7 @@ pub(crate) mod objects;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
-use gossip_cdn_protocol::grant::Right;
+use gossip_cdn_protocol::model::grant::Right;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;

@@ -5,7 +5,7 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::header;
-use gossip_cdn_protocol::member::is_base_url;
+use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_server::transport::Encrypted;
 use gossip_cdn_service::Settings;
 

@@ -12,7 +12,8 @@ use crate::history::message::{Body, Channel, MessageId};
 use crate::history::replica::Full;
 use crate::history::transaction::Transaction;
 use crate::model::admission::{Expulsion, NotAdmitted};
-use crate::model::condition::{Condition, Decision, Subject};
+use crate::model::calls::{ClientCall, OwnCall, PeerCall, Target, Token, TransferId};
+use crate::model::condition::{Change, Condition, Decision, Subject};
 use crate::model::error::StoreFault;
 use crate::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
@@ -649,13 +650,3 @@ pub enum Event {
     /// A member's heartbeats have stopped, so this node calls it at once.
     Silent(NodeId),
 }
-
-// The former paths, which other crates still use.
-pub use crate::model::calls::ClientCall;
-pub use crate::model::calls::OwnCall;
-pub use crate::model::calls::PeerCall;
-pub use crate::model::calls::Target;
-pub use crate::model::calls::Token;
-pub use crate::model::calls::TransferId;
-pub use crate::model::condition::Change;
-// End of the former paths.

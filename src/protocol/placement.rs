@@ -38,7 +38,7 @@ use crate::model::item::RecordKey;
 use crate::model::keeping::KeepingChange;
 use crate::model::layout::{Layout, LayoutFault, NetworkSettings, PlacementConfig, PlacementStatus};
 use crate::model::owner::OwnerId;
-use crate::model::rendezvous::Ranking;
+use crate::model::rendezvous::{Ranking, Site};
 use crate::model::time::{Instant, Now};
 use crate::model::version::VersionId;
 use crate::store::{Missing, Store};
@@ -325,11 +325,3 @@ fn payload_of(records: &Records<impl Store>, key: RecordKey, version: VersionId)
     let payload = record.version_or_successor(version).and_then(|version| version.content.payload());
     Ok(payload.map(|payload| Missing { hash: payload.hash, size: payload.size, key }))
 }
-
-// The former paths, which other crates still use.
-pub use crate::model::keeping;
-pub use crate::model::layout;
-pub use crate::model::layout::NoPlace;
-pub use crate::model::rendezvous::Site;
-pub use crate::model::rendezvous::suffice;
-// End of the former paths.

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::horizon::{BeyondHorizon, Horizon};
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::{Member, Suspicion};
-use crate::model::record::{MAX_BYTES, Record};
+use crate::model::record::{MAX_BYTES, Record, record_size};
 use crate::model::version::Malformed;
 
 pub use calls::{Answer, Kind, Request};
@@ -246,10 +246,6 @@ impl Rules for Rumors {
         validate_entries(&self.records, MAX_RECORDS, horizon)
     }
 }
-
-// The former paths, which other crates still use.
-pub use crate::model::record::record_size;
-// End of the former paths.
 
 #[cfg(test)]
 mod tests {

@@ -29,7 +29,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{Stream, stream};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
-use gossip_cdn_protocol::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
+use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, VERSION};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::stream::Stream as Connection;

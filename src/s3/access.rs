@@ -5,7 +5,7 @@
 //!    origin. All others must pass the checks against DNS rebinding and cross-site request forgery.
 
 use actix_web::http::Method;
-use gossip_cdn_protocol::grant::Right;
+use gossip_cdn_protocol::model::grant::Right;
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Denial, Exposure, Principal, Resource};

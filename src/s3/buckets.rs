@@ -2,8 +2,8 @@
 //!
 //! A bucket is either `private` or `public-read`, and its objects inherit that. There are no other ACLs.
 
-use gossip_cdn_protocol::grant::Right;
-use gossip_cdn_protocol::object::Object;
+use gossip_cdn_protocol::model::grant::Right;
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::Bucket;

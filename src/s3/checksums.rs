@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use gossip_cdn_protocol::object::TAG;
+use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::UploadQuota;
 use s3s::checksum::ChecksumHasher;
@@ -24,7 +24,7 @@ pub(super) const KIND: &str = "x-amz-checksum-type";
 pub(super) const FULL: &str = "FULL_OBJECT";
 pub(super) const COMPOSITE: &str = "COMPOSITE";
 
-/// See [`gossip_cdn_protocol::object::Object::facts`].
+/// See [`gossip_cdn_protocol::model::object::Object::facts`].
 pub(super) type Metadata = BTreeMap<String, String>;
 
 /// Makes a value of `s3s` with the checksum among those facts. Its types have a field for each algorithm.

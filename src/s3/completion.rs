@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::object::TAG;
+use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::{Arrived, Blobs};
 use gossip_cdn_service::multipart::{MAX_PARTS, UploadId, upload_error};

@@ -1,6 +1,6 @@
 //! Maps the errors of the service to the error codes of S3.
 
-use gossip_cdn_protocol::object::BadObject;
+use gossip_cdn_protocol::model::object::BadObject;
 use gossip_cdn_server::request;
 use gossip_cdn_service::{Error, ErrorKind};
 use http1::StatusCode;

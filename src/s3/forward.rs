@@ -11,7 +11,7 @@ use actix_web::http::header;
 use actix_web::web::Bytes;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::io::Target;
+use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_service::multipart::{UploadId, upload_error};
 

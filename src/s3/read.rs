@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use gossip_cdn_protocol::object::{HEADERS, TAG};
+use gossip_cdn_protocol::model::object::{HEADERS, TAG};
 use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::read::Found;

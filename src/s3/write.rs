@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::object::{Object, TAG};
-use gossip_cdn_protocol::version::MAX_TEXT;
+use gossip_cdn_protocol::model::object::{Object, TAG};
+use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_service::blobs::Arrived;
 use gossip_cdn_service::{media, objects};
 use s3s::{S3Request, S3Response, TrailingHeaders, dto};

@@ -6,7 +6,7 @@
 //! | `/-/buckets/BUCKET/KEY` | any one of this node's owner |
 //! | `/~OWNER/BUCKET/KEY` | one of that owner |
 
-use gossip_cdn_protocol::object::is_bucket_name;
+use gossip_cdn_protocol::model::object::is_bucket_name;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use crate::links::SEGMENT;

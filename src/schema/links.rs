@@ -3,7 +3,7 @@
 //! A printed link ends in the file's name, because many programs look at the end of a link. The link without the name
 //! always works too, and `Location` has that one.
 
-use gossip_cdn_protocol::ids::BadName;
+use gossip_cdn_protocol::model::ids::BadName;
 use gossip_cdn_protocol::{BlobId, Payload};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 

@@ -23,8 +23,8 @@ mod denial;
 mod quota;
 
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::grant::{Grant, Right};
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::model::grant::{Grant, Right};
+use gossip_cdn_protocol::model::owner::OwnerId;
 
 pub use self::access_keys::{ACCESS_KEY, AccessKey, NO_SECRET};
 pub use self::credentials::{AuthState, Credential};

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use futures_util::future::join;
 use futures_util::stream;
 use gossip_cdn_protocol::io::Written;
-use gossip_cdn_protocol::object::Object;
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreFault, Version, VersionId, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, Store};
 

@@ -5,13 +5,12 @@
 
 use std::{fmt, io};
 
-use gossip_cdn_protocol::grant::ledger::{LedgerFault, MAX_COUNTING, MAX_CURRENT};
 use gossip_cdn_protocol::history::message::MAX_BODY;
-use gossip_cdn_protocol::ids::BadName;
 use gossip_cdn_protocol::io::{NoHolder, WriteFault};
-use gossip_cdn_protocol::object::BadObject;
-use gossip_cdn_protocol::placement::NoPlace;
-use gossip_cdn_protocol::placement::layout::LayoutFault;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerFault, MAX_COUNTING, MAX_CURRENT};
+use gossip_cdn_protocol::model::ids::BadName;
+use gossip_cdn_protocol::model::layout::{LayoutFault, NoPlace};
+use gossip_cdn_protocol::model::object::BadObject;
 use gossip_cdn_protocol::{ContentHash, StoreFault, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
 use gossip_cdn_server::timeout::ClientTimeout;

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use gossip_cdn_protocol::version::MAX_TEXT;
+use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_schema::headers::essence;
 use mime_guess::Mime;
 

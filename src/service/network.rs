@@ -1,9 +1,9 @@
 //! What the APIs ask the core about the network: owners, sibling nodes, the replication factor, and capacity.
 
-use gossip_cdn_protocol::io::Target;
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::placement::layout::PlacementStatus;
-use gossip_cdn_protocol::placement::{Site, suffice};
+use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::model::layout::PlacementStatus;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::rendezvous::{Site, suffice};
 use gossip_cdn_protocol::{Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;

@@ -1,6 +1,6 @@
 //! The metadata of an object: which headers of an upload are stored and sent to its readers.
 
-use gossip_cdn_protocol::object::{BadObject, Object, is_kept_header};
+use gossip_cdn_protocol::model::object::{BadObject, Object, is_kept_header};
 
 use crate::Error;
 

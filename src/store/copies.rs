@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::item::StateHash;
-use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names};
+use gossip_cdn_protocol::model::item::StateHash;
+use gossip_cdn_protocol::model::keeping::{LocalCopy, Names};
 use redb::Error;
 
 use crate::tables::{self, KeyBytes, encoding};

@@ -5,7 +5,7 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::io::RecordChange;
-use gossip_cdn_protocol::item::ItemHasher;
+use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp, StoreFault, Version};
 use proptest::test_runner::{Config, FileFailurePersistence};
 use tempfile::TempDir;

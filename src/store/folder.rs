@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::admission::MAX_SUCCESSORS;
+use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
 use faults::{Faults, Operation};

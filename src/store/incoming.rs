@@ -4,7 +4,7 @@
 //!    counted and shown to readers.
 //! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart ([`arrivals`]).
 //! 3. Several peers can send one payload in parallel: each transfer takes the next part that no other transfer has
-//!    ([`gossip_cdn_protocol::parts`]).
+//!    ([`gossip_cdn_protocol::placement::parts`]).
 //! 4. When all parts have arrived, the first transfer to finish makes the payload durable, and the others wait for it.
 
 pub(super) mod arrivals;
@@ -20,7 +20,7 @@ use bao_tree::BaoTree;
 use bao_tree::io::outboard::PostOrderOutboard;
 use bao_tree::io::sync::{DecodeResponseIter, OutboardMut};
 use bao_tree::io::{BaoContentItem, DecodeError, Leaf};
-use gossip_cdn_protocol::parts::{GROUP, LeaseId};
+use gossip_cdn_protocol::placement::parts::{GROUP, LeaseId};
 use gossip_cdn_protocol::{ContentHash, Instant, NodeId, StoreFault};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -316,7 +316,7 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::parts::PART;
+    use gossip_cdn_protocol::placement::parts::PART;
     use gossip_cdn_protocol::{Content, Record, Store as _};
     use proptest::prelude::*;
 

@@ -65,12 +65,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use gossip_cdn_protocol::admission::{Credentials, Enrolment, Papers};
 use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::item::{ItemHasher, RecordKey};
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::signing::SecretKey;
-use gossip_cdn_protocol::summary::Summary;
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, Papers};
+use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::signing::SecretKey;
+use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreFault};
 use parking_lot::Mutex;
 use redb::Error;
@@ -112,7 +112,7 @@ use writer::queue::{PayloadRow, Queue, Request};
 /// value and 8 bytes up to the next power of two, so this limit is just below one.
 pub const INLINE_MAX: usize = 65_472;
 // Peers ask in batches for exactly the payloads that are kept inside the database.
-const _: () = assert!(INLINE_MAX as u64 == gossip_cdn_protocol::transfer::SMALL);
+const _: () = assert!(INLINE_MAX as u64 == gossip_cdn_protocol::placement::transfer::SMALL);
 
 /// A store that failed on a full disk is reopened once this many bytes are free, even if the reserve is larger. A
 /// guess: a few commits of the greatest size.
@@ -576,8 +576,7 @@ fn store_error(error: Error) -> StoreFault {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::item::KeyHash;
-    use gossip_cdn_protocol::records::{first_key, next_key};
+    use gossip_cdn_protocol::model::item::{KeyHash, first_key, next_key};
     use gossip_cdn_protocol::{Content, MemberState, PublicKey, Store as _};
 
     use super::fixture::{CLUSTER, Fixture, blob, content, noise, persist, write};

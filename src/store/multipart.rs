@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use gossip_cdn_protocol::object::Object;
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{ContentHash, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

@@ -8,8 +8,8 @@
 //! 1. Keys are sorted by their bytes, as in S3. Some sync clients delete files if a listing has any other order.
 //! 2. A listing reads only this index. A page costs one seek, plus one for each folder (common prefix) on it.
 
-use gossip_cdn_protocol::object::{Object, TAG};
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::model::object::{Object, TAG};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{ContentHash, Payload, Stamp, StoreFault};
 use redb::Error;
 

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::admission::{Enrolment, Papers};
-use gossip_cdn_protocol::item::ItemHasher;
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::signing::SecretKey;
-use gossip_cdn_protocol::summary::Summary;
+use gossip_cdn_protocol::model::admission::{Enrolment, Papers};
+use gossip_cdn_protocol::model::item::ItemHasher;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::signing::SecretKey;
+use gossip_cdn_protocol::model::summary::Summary;
 use parking_lot::Mutex;
 use redb::{Durability, Error, ReadableDatabase, WriteTransaction};
 use tokio::sync::mpsc;

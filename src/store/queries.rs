@@ -3,16 +3,15 @@
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
-use gossip_cdn_protocol::conditional::{Decision, Subject};
-use gossip_cdn_protocol::grant::ledger::LedgerEntry;
-use gossip_cdn_protocol::item::{Item, KeyHash, RecordKey};
-use gossip_cdn_protocol::owner::OwnerId;
-use gossip_cdn_protocol::placement::keeping::{LocalCopy, Names, Space};
-use gossip_cdn_protocol::placement::layout::{Layout, NetworkSettings};
-use gossip_cdn_protocol::records::first_key;
-use gossip_cdn_protocol::sketch::SketchHasher;
+use gossip_cdn_protocol::model::condition::{Decision, Subject};
+use gossip_cdn_protocol::model::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
+use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
+use gossip_cdn_protocol::model::layout::{Layout, NetworkSettings};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::sketch::SketchHasher;
+use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::summary::Summary;
 use gossip_cdn_protocol::{BlobId, ContentHash, Record, StoreFault};
 use uuid::Uuid;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::placement::keeping::Space;
+use gossip_cdn_protocol::model::keeping::Space;
 use gossip_cdn_protocol::store::Missing;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;

@@ -9,8 +9,8 @@ pub(super) mod indexes;
 pub(super) mod rows;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::conditional::Subject;
-use gossip_cdn_protocol::item::{KeyHash, RecordKey};
+use gossip_cdn_protocol::model::condition::Subject;
+use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
 use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
 use uuid::Uuid;

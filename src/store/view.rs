@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::Record;
-use gossip_cdn_protocol::item::RecordKey;
+use gossip_cdn_protocol::model::item::RecordKey;
 use parking_lot::RwLock;
 use redb::{AccessGuard, Error, Key, Range, ReadOnlyTable, ReadTransaction, StorageError, Value};
 
@@ -562,7 +562,7 @@ mod tests {
         let orders = [Order::Newest, Order::Name, Order::Id].map(|order| (Which::Live, order));
         let others = [Which::Deleted, Which::Conflicts].map(|which| (which, Order::Newest));
         let lists: Vec<_> = orders.into_iter().chain(others).map(|(which, order)| listed(store, which, order)).collect();
-        let first = gossip_cdn_protocol::records::first_key(gossip_cdn_protocol::item::KeyHash(0));
+        let first = gossip_cdn_protocol::model::item::first_key(gossip_cdn_protocol::model::item::KeyHash(0));
         let items = [1, 10].map(|limit| store.items(first, limit).unwrap());
         let pages = [(1, 1 << 20), (10, 1), (10, 1 << 20)].map(|(limit, budget)| store.records(first, limit, budget).unwrap());
         let keys: Vec<_> = items[1].iter().map(|(key, _)| store.keys(key.hash).unwrap()).collect();

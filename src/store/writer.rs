@@ -101,11 +101,10 @@ impl Drop for Writer {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use gossip_cdn_protocol::Store as _;
-    use gossip_cdn_protocol::conditional::{Decision, Subject};
     use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
     use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
-    use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, WallTime};
+    use gossip_cdn_protocol::model::condition::{Decision, Subject};
+    use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, Store as _, WallTime};
 
     use super::super::fixture::{Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write};
     use super::super::{Store, tables};

@@ -2,7 +2,7 @@
 
 use gossip_cdn_cluster::{Node, alive, eventually};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::model::owner::OwnerId;
 
 use crate::closed::{ELSEWHERE, join, run};
 use crate::tokens::{ask, share, token};

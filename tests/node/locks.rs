@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
 
 use gossip_cdn_cluster::{Answer, Events, Network, Node, alive, eventually, noise, send, try_send};
-use gossip_cdn_protocol::conditional::MEDIA_TYPE;
+use gossip_cdn_protocol::history::message::INTERNAL_MEDIA_TYPE;
 
 use crate::expected::{PATH, etag};
 
@@ -144,7 +144,7 @@ fn a_repeated_request_gets_its_first_answer_also_after_a_restart() {
 fn clients_can_neither_send_nor_read_the_messages_of_conditional_writes() {
     let node = Node::alone();
     assert_eq!(node.put_with(PATH, &[ONLY_NEW], b"secret").status, 201);
-    node.post_with("/messages?channel=ordered", &[("content-type", MEDIA_TYPE)], b"{}").problem(400);
+    node.post_with("/messages?channel=ordered", &[("content-type", INTERNAL_MEDIA_TYPE)], b"{}").problem(400);
     assert_eq!(node.post_with("/messages?channel=ordered", &[], b"public").json()["sequence"], 2);
     node.get(&format!("/messages/o1.{}", node.id())).problem(404);
     assert_eq!(node.get("/messages").json()["messages"][0]["body"], "public");

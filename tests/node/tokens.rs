@@ -6,9 +6,9 @@ use std::time::SystemTime;
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Answer, Node, eventually, node_binary, noise, refusal, send};
-use gossip_cdn_protocol::admission::{Credentials, Enrolment};
-use gossip_cdn_protocol::grant::{Grant, GrantId, SignedGrant};
-use gossip_cdn_protocol::signing::SecretKey;
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment};
+use gossip_cdn_protocol::model::grant::{Grant, GrantId, SignedGrant};
+use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::{Member, MemberState, NodeId};
 use serde_json::{Value, json};
 

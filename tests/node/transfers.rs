@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, alive, eventually, noise};
-use gossip_cdn_protocol::parts::PART;
-use gossip_cdn_protocol::transfer::MAX_BATCH;
+use gossip_cdn_protocol::placement::parts::PART;
+use gossip_cdn_protocol::placement::transfer::MAX_BATCH;
 
 use crate::disk_faults::on_small_disk;
 

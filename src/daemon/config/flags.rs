@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use gossip_cdn_protocol::placement::layout::CopyCount;
+use gossip_cdn_protocol::model::layout::CopyCount;
 use gossip_cdn_server::logging::LogFormat;
 use serde::{Deserialize, Deserializer};
 

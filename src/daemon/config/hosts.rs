@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use gossip_cdn_protocol::member::is_base_url;
-use gossip_cdn_protocol::object::{BadObject, is_bucket_name};
+use gossip_cdn_protocol::model::member::is_base_url;
+use gossip_cdn_protocol::model::object::{BadObject, is_bucket_name};
 
 use super::{ConfigError, NodeConfig};
 use gossip_cdn_runtime::peers::host_of;

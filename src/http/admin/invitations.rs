@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpResponse, post};
-use gossip_cdn_protocol::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
-use gossip_cdn_protocol::owner::{self, Guest, MAX_NAME, OwnerId};
+use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
+use gossip_cdn_protocol::model::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_schema::members::{InvitationResponse, KeyBackup};
 use gossip_cdn_schema::time::rfc3339;

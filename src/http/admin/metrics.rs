@@ -8,7 +8,7 @@ use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::io::Status;
-use gossip_cdn_protocol::placement::layout::PlacementStatus;
+use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_server::exposition;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::blobs::Counts;

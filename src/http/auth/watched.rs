@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use actix_web::web::Data;
-use gossip_cdn_protocol::grant::Grant;
+use gossip_cdn_protocol::model::grant::Grant;
 use gossip_cdn_server::events::{Next, Source};
 use gossip_cdn_service::Service;
 

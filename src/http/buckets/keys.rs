@@ -4,8 +4,8 @@
 
 use actix_web::HttpRequest;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::object::{BadObject, is_bucket_name};
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::model::object::{BadObject, is_bucket_name};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_schema::keys::split;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::Service;

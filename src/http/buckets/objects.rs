@@ -4,7 +4,7 @@ use actix_web::guard::{self, GuardContext};
 use actix_web::http::header::HeaderMap;
 use actix_web::web::{self, Data, Payload, Query, ReqData};
 use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
-use gossip_cdn_protocol::object::Object;
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::body::Body;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{ClientCall, Fetch, OwnCall, PeerCall, Refusal, Target, WriteFault};
-use gossip_cdn_protocol::lan::Heartbeat;
-use gossip_cdn_protocol::wire::{Answer, Envelope, Join, Request};
+use gossip_cdn_protocol::io::{Fetch, Refusal, WriteFault};
+use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, Target};
+use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
 use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreFault};
 use gossip_cdn_store::{Generation, Store};
 use tokio::sync::{oneshot, watch};
@@ -39,7 +39,7 @@ pub(super) enum Task {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),
     Fetch(Fetch),
-    Hurry(protocol::io::TransferId),
+    Hurry(protocol::model::calls::TransferId),
     Inspect(PeerCall, Vec<protocol::ContentHash>),
     Heartbeat(Heartbeat),
 }

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gossip_cdn_protocol::admission::{Expulsion, NotAdmitted};
-use gossip_cdn_protocol::grant::Invalid;
-use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault, PairSecret};
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
     AdoptFault, CallFault, ForgetFault, Holders, MemberView, NoHolder, Refusal, Said, Say, SayFault, Status, Write, WriteFault, Written,
 };
-use gossip_cdn_protocol::placement::layout::{LayoutChange, LayoutFault, PlacementStatus};
+use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
+use gossip_cdn_protocol::model::grant::Invalid;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault, PairSecret};
+use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutFault, PlacementStatus};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault, VersionId};

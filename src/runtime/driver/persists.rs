@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::Token;
+use gossip_cdn_protocol::model::calls::Token;
 use gossip_cdn_protocol::{Persist, StoreFault};
 use gossip_cdn_store::{Room, Store};
 use tokio::sync::oneshot::{self, error::TryRecvError};

@@ -10,7 +10,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
-use gossip_cdn_protocol::lan::{Heartbeat, MAX_DATAGRAM};
+use gossip_cdn_protocol::wire::{Heartbeat, MAX_DATAGRAM};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, ipproto, socket_with, sockopt};
 use tokio::net::UdpSocket;
 
@@ -123,7 +123,7 @@ impl RunningLan {
                 // One datagram failed, not the socket. The pause lets other tasks run.
                 Err(error) => {
                     tracing::debug!(%error, "cannot receive a datagram");
-                    tokio::time::sleep(gossip_cdn_protocol::lan::INTERVAL).await;
+                    tokio::time::sleep(gossip_cdn_protocol::membership::lan::INTERVAL).await;
                 }
             }
         }
@@ -134,7 +134,7 @@ impl RunningLan {
 mod tests {
     use std::time::Duration;
 
-    use gossip_cdn_protocol::horizon::Horizon;
+    use gossip_cdn_protocol::model::horizon::Horizon;
     use gossip_cdn_protocol::{NodeId, PublicKey, WallTime};
 
     use super::*;

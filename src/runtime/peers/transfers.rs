@@ -25,9 +25,10 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::io::{Fetch, FetchFault, Target, TransferId};
+use gossip_cdn_protocol::io::{Fetch, FetchFault};
+use gossip_cdn_protocol::model::calls::{Target, TransferId};
+use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::wire::{Envelope, PayloadRequest, PayloadsRequest};
 use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -97,7 +98,7 @@ pub struct TransferWorker {
 impl Transfers {
     /// Makes the handle and its courier, for a node of that cluster.
     pub fn new(store: Store, cluster: String) -> (Self, TransferWorker) {
-        let (sender, receiver) = mpsc::channel(gossip_cdn_protocol::transfer::MAX_RUNNING);
+        let (sender, receiver) = mpsc::channel(gossip_cdn_protocol::placement::transfer::MAX_RUNNING);
         (Self { rates: BTreeMap::new(), orders: sender }, TransferWorker { orders: receiver, store, cluster })
     }
 

@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
-use gossip_cdn_protocol::grant::{Grant, Invalid, Share, SignedGrant};
-use gossip_cdn_protocol::signing::Signature;
+use gossip_cdn_protocol::model::grant::{Grant, Invalid, Share, SignedGrant};
+use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::{BlobId, NodeId, PublicKey};
 use gossip_cdn_server::transport::{Transport, is_private};
 use prometheus_client::metrics::counter::Counter;
@@ -103,7 +103,7 @@ impl Service {
     async fn of_password(&self, key: &str, secret: &str) -> Result<Option<Principal>, Error> {
         Ok(match self.key_pair(key).await? {
             Some(known) if is_same(secret, &known.secret) => known.principal,
-            None if key.parse::<gossip_cdn_protocol::grant::GrantId>().is_err() => None,
+            None if key.parse::<gossip_cdn_protocol::model::grant::GrantId>().is_err() => None,
             Some(_) | None => Some(self.rejected(Invalid::UnknownPair)),
         })
     }

@@ -1,6 +1,6 @@
 //! The reasons for which access is denied, and what the client is told about each.
 
-use gossip_cdn_protocol::grant::{Invalid, Right};
+use gossip_cdn_protocol::model::grant::{Invalid, Right};
 use gossip_cdn_schema::time::rfc3339;
 
 use crate::ErrorKind;

@@ -3,8 +3,8 @@
 //! An upload is aborted as soon as it exceeds what its grant had left when it began. The core charges it before it is
 //! published, so concurrent uploads to one node cannot exceed the quota together.
 
-use gossip_cdn_protocol::grant::Grant;
-use gossip_cdn_protocol::grant::ledger::{LedgerChange, LedgerFault};
+use gossip_cdn_protocol::model::grant::Grant;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerFault};
 
 use super::Principal;
 use crate::{Error, Service};

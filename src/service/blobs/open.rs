@@ -194,7 +194,7 @@ impl Wanted {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::io::RecordChange;
-    use gossip_cdn_protocol::item::StateHash;
+    use gossip_cdn_protocol::model::item::StateHash;
     use gossip_cdn_protocol::{Content, ContentHash, NodeId, Persist, Sha256Digest, Stamp, VectorClock, Version};
     use uuid::Uuid;
 

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{Change, Write, WriteFault, Written};
+use gossip_cdn_protocol::io::{Write, WriteFault, Written};
+use gossip_cdn_protocol::model::condition;
+use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, ContentHash, VersionId, conditional};
+use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
 use gossip_cdn_store::Generation;
 
 use super::Blobs;
@@ -34,14 +36,14 @@ impl Copies {
 pub struct Condition {
     /// The winner's payload when it was last read.
     seen: Option<ContentHash>,
-    rule: Option<conditional::Condition>,
+    rule: Option<condition::Condition>,
 }
 
 impl Condition {
     /// `holds` judges the winner's payload, which is `None` if the blob is unknown or deleted. `seen` is the winner's
     /// payload as last read; it may be outdated.
     pub fn new(seen: Option<ContentHash>, holds: impl Fn(Option<ContentHash>) -> bool + Send + Sync + 'static) -> Self {
-        Self { seen, rule: Some(conditional::Condition::new(holds)) }
+        Self { seen, rule: Some(condition::Condition::new(holds)) }
     }
 
     /// Names the request. All attempts with that name and the same bytes get one answer, at any node, and write at most

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use gossip_cdn_protocol::parts::Parts;
+use gossip_cdn_protocol::placement::parts::Parts;
 use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::parts::WishId;
+use gossip_cdn_protocol::placement::parts::WishId;
 use tokio::time::Instant;
 
 use super::arrivals::Arrival;

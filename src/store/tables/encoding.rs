@@ -19,7 +19,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::object::Object;
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version};
 use redb::Error;
 use uuid::Uuid;

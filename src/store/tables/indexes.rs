@@ -8,7 +8,7 @@
 
 use std::ops::RangeInclusive;
 
-use gossip_cdn_protocol::owner::OwnerId;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record};
 use icu_normalizer::DecomposingNormalizerBorrowed;
 use icu_normalizer::properties::CanonicalCombiningClassMapBorrowed;

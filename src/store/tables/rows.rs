@@ -17,8 +17,8 @@ use std::panic::resume_unwind;
 use std::thread;
 
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
-use gossip_cdn_protocol::summary::Summary;
+use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
+use gossip_cdn_protocol::model::summary::Summary;
 use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
 use uuid::Uuid;
 
@@ -144,7 +144,7 @@ pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
         usage = batch.finish()?.0.usage;
         opening::change(database, Durability::None, |transaction| recent.freeze(0).put_into(transaction))?;
         let last = page.last().map(|(key, _)| tables::key_of(key)).filter(|_| page.len() == AT_ONCE);
-        from = last.and_then(gossip_cdn_protocol::records::next_key).map(tables::key_bytes);
+        from = last.and_then(gossip_cdn_protocol::model::item::next_key).map(tables::key_bytes);
     }
     Ok(usage)
 }

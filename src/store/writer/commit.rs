@@ -21,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::item::RecordKey;
-use gossip_cdn_protocol::placement::layout::Layout;
+use gossip_cdn_protocol::model::item::RecordKey;
+use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::{ContentHash, Persist, Record, Version};
 use redb::Error;
 
@@ -439,7 +439,7 @@ fn named(record: &Record) -> BTreeMap<ContentHash, u64> {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::item::ItemHasher;
+    use gossip_cdn_protocol::model::item::ItemHasher;
     use gossip_cdn_protocol::{Content, Store as _};
     use proptest::prelude::*;
     use redb::backends::InMemoryBackend;

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use gossip_cdn_protocol::wire::record_size;
+use gossip_cdn_protocol::model::record::record_size;
 use gossip_cdn_protocol::{ContentHash, Persist, StoreFault};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, Server, bootstrap, eventually, send};
-use gossip_cdn_protocol::summary::Root;
+use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::{Envelope, Join, MAX_RECORDS, Program, RecordEntry, VERSION};
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, Member, MemberState, NodeId, Payload, PublicKey, Record, Stamp, Version, WallTime,

@@ -1,8 +1,8 @@
 //! Applies placement decisions to local copies: turns a kept replica into an evictable cached copy, or the reverse. The
-//! rules are in [`gossip_cdn_protocol::placement::keeping`].
+//! rules are in [`gossip_cdn_protocol::model::keeping`].
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::placement::keeping::KeepingChange;
+use gossip_cdn_protocol::model::keeping::KeepingChange;
 use redb::Error;
 
 use super::Batch;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use gossip_cdn_cluster::Node;
-use gossip_cdn_protocol::records::MAX_PENDING;
+use gossip_cdn_protocol::sync::records::MAX_PENDING;
 
 use crate::harness::agreement::{number, root};
 use crate::harness::client::Client;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use gossip_cdn_cluster::interruption::go_on;
 use gossip_cdn_cluster::noise;
 use gossip_cdn_cluster::voice::Voice;
-use gossip_cdn_protocol::records::MAX_PENDING;
+use gossip_cdn_protocol::sync::records::MAX_PENDING;
 use gossip_cdn_protocol::wire::{Envelope, MAX_RECORDS, RecordEntry, VERSION};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, Version, WallTime};
 
@@ -157,7 +157,7 @@ fn record(number: u64) -> RecordEntry {
 mod tests {
     use std::collections::BTreeSet;
 
-    use gossip_cdn_protocol::horizon::Horizon;
+    use gossip_cdn_protocol::model::horizon::Horizon;
 
     use super::*;
 
