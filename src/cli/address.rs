@@ -78,7 +78,7 @@ impl FromStr for BlobRef {
             node: Some(node.parse()?),
             id: parse_id(id)?,
             share: (!share.is_empty()).then(|| share.join("&")),
-            version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_protocol::model::ids::BadName| bad.to_string())?,
+            version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_protocol::model::ids::NameError| bad.to_string())?,
         })
     }
 }
@@ -111,7 +111,7 @@ impl FromStr for BlobName {
 }
 
 fn parse_id(text: &str) -> Result<BlobId, String> {
-    text.parse().map_err(|bad: gossip_cdn_protocol::model::ids::BadName| bad.to_string())
+    text.parse().map_err(|bad: gossip_cdn_protocol::model::ids::NameError| bad.to_string())
 }
 
 #[cfg(test)]

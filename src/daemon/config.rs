@@ -270,7 +270,7 @@ impl NodeConfig {
         check_names(&self.cluster, &self.hosts)?;
         hosts::check(self)?;
         if let Some(name) = self.bucket.as_ref().filter(|name| !object::is_bucket_name(name)) {
-            return Err(ConfigError(format!("--s3-bucket (S3_BUCKET) {name:?}: {}", object::BadObject::Bucket)));
+            return Err(ConfigError(format!("--s3-bucket (S3_BUCKET) {name:?}: {}", object::ObjectError::Bucket)));
         }
         if self.placement.zone.as_ref().is_some_and(|zone| !(1..=MAX_ZONE).contains(&zone.len())) {
             return Err(ConfigError(format!("--zone must be a name of 1 to {MAX_ZONE} bytes: choose another")));

@@ -30,7 +30,7 @@ use actix_web::web::{self, Data};
 use futures_util::future::join_all;
 use gossip_cdn_http as http;
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey};
-use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreFault, node};
+use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreError, node};
 use gossip_cdn_server::admin_token::AdminToken;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::endpoints::Ready;
@@ -78,7 +78,7 @@ pub enum StartError {
     Store(#[from] OpenError),
     /// The data folder was opened, but what is in it cannot be read.
     #[error("--data: {0}")]
-    Unreadable(StoreFault),
+    Unreadable(StoreError),
     /// Heartbeats cannot use the local network.
     #[error("--lan {0}: {1}; choose another group or broadcast address, choose another interface with --listen, or omit --lan")]
     Lan(SocketAddrV4, std::io::Error),
@@ -116,7 +116,7 @@ pub enum RunError {
     Start(#[from] StartError),
     /// Its driver or the store's writer ended. After a restart the node continues from what is on disk.
     #[error("{0}; the node has stopped, but no acknowledged write is lost: repair the disk and start the node again")]
-    Store(#[from] StoreFault),
+    Store(#[from] StoreError),
     /// The bootstrap node's server ended.
     #[error("the bootstrap node's server has failed; start it again")]
     Bootstrap,
@@ -143,7 +143,7 @@ pub struct RunningNode {
 #[derive(Debug)]
 struct RunningWriter {
     thread: std::thread::JoinHandle<()>,
-    ended: oneshot::Receiver<Result<(), StoreFault>>,
+    ended: oneshot::Receiver<Result<(), StoreError>>,
 }
 
 /// Whether the driver or the store's writer has ended, even by a panic. Then the node cannot serve.
@@ -179,12 +179,12 @@ impl Drop for Vital {
 
 impl RunningNode {
     /// Resolves when the driver or the store's writer has ended. A disk fault alone does not end them. Call this once.
-    pub async fn failed(&mut self) -> StoreFault {
+    pub async fn failed(&mut self) -> StoreError {
         let fault = tokio::select! {
             _ = &mut self.ended => None,
             ended = &mut self.writer.ended => ended.ok().and_then(Result::err),
         };
-        fault.unwrap_or_else(|| StoreFault("the driver or the store's writer has stopped".to_owned()))
+        fault.unwrap_or_else(|| StoreError("the driver or the store's writer has stopped".to_owned()))
     }
 
     /// Stops the node: connections, commits, farewells, the store, in this order.
@@ -359,7 +359,7 @@ fn check_papers(config: &NodeConfig, identity: &Identity) -> Result<(), StartErr
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the place that makes threads")]
-fn spawn_writer(run: impl FnOnce() -> Result<(), StoreFault> + Send + 'static, vital: Vital) -> std::io::Result<RunningWriter> {
+fn spawn_writer(run: impl FnOnce() -> Result<(), StoreError> + Send + 'static, vital: Vital) -> std::io::Result<RunningWriter> {
     let (end, ended) = oneshot::channel();
     let thread = std::thread::Builder::new().name("store-writer".into()).spawn(move || {
         // Dropped before the result is sent, and also after a panic.
@@ -384,7 +384,7 @@ fn spawn_on<F: Future<Output = ()> + 'static>(arbiter: &ArbiterHandle, make: imp
 /// Builds and runs a driver on an arbiter's thread. Returns when it is built. The receiver resolves when it has ended.
 async fn run_driver(
     arbiter: &ArbiterHandle,
-    build: impl FnOnce() -> Result<Driver, StoreFault> + Send + 'static,
+    build: impl FnOnce() -> Result<Driver, StoreError> + Send + 'static,
     vital: Vital,
 ) -> Result<oneshot::Receiver<()>, StartError> {
     let (ready, is_ready) = oneshot::channel();
@@ -405,17 +405,17 @@ async fn run_driver(
 }
 
 /// The driver of a new core that reads from `store`.
-fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<Lan>, inbox: driver::Inbox) -> Result<Driver, StoreFault> {
+fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<Lan>, inbox: driver::Inbox) -> Result<Driver, StoreError> {
     let (clock, read) = (Clock::new(), store.clone());
     let build = move || {
         let identity = read.identity();
         let identity = node::Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
         let (members, contacts) = (read.members()?, read.contacts()?);
-        let seed = clock::entropy().map_err(|error| StoreFault(error.to_string()))?;
+        let seed = clock::entropy().map_err(|error| StoreError(error.to_string()))?;
         let core = node::Config { papers: read.identity().credentials(), ..core.clone() };
         Node::new(core, identity, members, contacts, read.clone(), seed, clock.now())
     };
-    let lan = lan.map(Lan::start).transpose().map_err(|error| StoreFault(format!("cannot use the local network: {error}")))?;
+    let lan = lan.map(Lan::start).transpose().map_err(|error| StoreError(format!("cannot use the local network: {error}")))?;
     let peers = Peers::new(&own_key(&store));
     Driver::new(inbox, Box::new(build), clock, store, peers, transfers, lan)
 }
@@ -577,8 +577,8 @@ mod tests {
     #[actix_web::test]
     async fn a_fault_of_the_writer_is_told_and_a_panic_is_noticed() {
         let health = Health::default();
-        let writer = spawn_writer(|| Err(StoreFault("the disk is on fire".into())), health.vital()).unwrap();
-        assert_eq!(writer.ended.await.unwrap(), Err(StoreFault("the disk is on fire".into())));
+        let writer = spawn_writer(|| Err(StoreError("the disk is on fire".into())), health.vital()).unwrap();
+        assert_eq!(writer.ended.await.unwrap(), Err(StoreError("the disk is on fire".into())));
         assert!(health.check(None).is_err());
         let health = Health::default();
         let writer = spawn_writer(|| panic!("as a test of panics"), health.vital()).unwrap();

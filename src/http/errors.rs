@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::io::{AdoptFault, ForgetFault, SayFault};
+use gossip_cdn_protocol::io::{AdoptError, ForgetError, SayError};
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::problem::Problem;
@@ -76,43 +76,43 @@ pub(crate) fn unknown_member(id: NodeId) -> Error {
 }
 
 /// Why a member was not forgotten or expelled.
-pub(crate) fn of_removal(error: ForgetFault, id: NodeId) -> Error {
+pub(crate) fn of_removal(error: ForgetError, id: NodeId) -> Error {
     match error {
-        ForgetFault::Unknown => unknown_member(id),
-        ForgetFault::Myself => Error::Conflict("itself", "A node cannot forget or expel itself; stop it, and ask another node.".to_owned()),
-        ForgetFault::Live => Error::Conflict(
+        ForgetError::Unknown => unknown_member(id),
+        ForgetError::Myself => Error::Conflict("itself", "A node cannot forget or expel itself; stop it, and ask another node.".to_owned()),
+        ForgetError::Live => Error::Conflict(
             "live-member",
             format!("The member {id} may still be alive; stop it, wait until /members shows it as dead or left, and then forget it."),
         ),
-        ForgetFault::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time: ask the founder."),
-        ForgetFault::Store(error) => Error::Store(error),
+        ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time: ask the founder."),
+        ForgetError::Store(error) => Error::Store(error),
     }
 }
 
 /// Why a message was not accepted.
-pub(crate) fn of_message(error: SayFault) -> Error {
+pub(crate) fn of_message(error: SayError) -> Error {
     match error {
-        SayFault::Full(why) => Error::Busy(1, format!("This node accepts no messages at the moment: {why}.")),
-        SayFault::Reserved => {
+        SayError::Full(why) => Error::Busy(1, format!("This node accepts no messages at the moment: {why}.")),
+        SayError::Reserved => {
             Error::Invalid("reserved-type", "Only nodes send messages of this media type; choose another one.".to_owned())
         }
-        SayFault::KeyTaken => Error::KeyTaken,
-        SayFault::Store(error) => Error::Store(error),
+        SayError::KeyTaken => Error::KeyTaken,
+        SayError::Store(error) => Error::Store(error),
     }
 }
 
 /// Why another message history was not adopted.
-pub(crate) fn of_adoption(error: AdoptFault, id: uuid::Uuid) -> Error {
+pub(crate) fn of_adoption(error: AdoptError, id: uuid::Uuid) -> Error {
     match error {
-        AdoptFault::Unknown | AdoptFault::Current => Error::NotFound(
+        AdoptError::Unknown | AdoptError::Current => Error::NotFound(
             "unknown-history",
             format!("This node has met no node of the history {id}; `apart` in /status lists the histories that it has met."),
         ),
-        AdoptFault::Left => Error::Conflict(
+        AdoptError::Left => Error::Conflict(
             "left-history",
             format!("This node left the history {id} and cannot join it again; let the nodes of that history adopt this node's."),
         ),
-        AdoptFault::KeyTaken => Error::KeyTaken,
-        AdoptFault::Store(error) => Error::Store(error),
+        AdoptError::KeyTaken => Error::KeyTaken,
+        AdoptError::Store(error) => Error::Store(error),
     }
 }

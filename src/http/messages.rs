@@ -18,7 +18,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::history::disk::{Order, Place};
 use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY, Message, MessageId};
-use gossip_cdn_protocol::io::{AdoptFault, Say, Standing};
+use gossip_cdn_protocol::io::{AdoptError, Say, Standing};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse};
 use gossip_cdn_schema::time::rfc3339;
@@ -282,7 +282,7 @@ pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Servic
     let bad = |_| Error::Invalid("bad-name", "The id of a history is a GUID, as /status shows it.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     match service.driver.adopt_history(id).await {
-        Ok(_) | Err(AdoptFault::Current) => Ok(HttpResponse::NoContent().finish()),
+        Ok(_) | Err(AdoptError::Current) => Ok(HttpResponse::NoContent().finish()),
         Err(error) => Err(errors::of_adoption(error, id).into()),
     }
 }

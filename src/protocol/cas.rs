@@ -13,7 +13,7 @@ use self::propose::Writer;
 use self::write::ConditionalWrite;
 use crate::history::message::{Body, Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{self, Replica, World};
-use crate::io::{Output, WriteFault, Written};
+use crate::io::{Output, WriteError, Written};
 use crate::membership::Membership;
 use crate::model::admission::Credentials;
 use crate::model::calls::{ClientCall, Token};
@@ -63,7 +63,7 @@ pub(crate) enum Effect {
     /// A client's write is durable here. Answer when it has so many copies, or after the timeout.
     Written(ClientCall, Written, usize, Duration),
     /// Refuse a client's write because of the state of that record.
-    Refuse(ClientCall, RecordKey, WriteFault),
+    Refuse(ClientCall, RecordKey, WriteError),
     Output(Output),
 }
 

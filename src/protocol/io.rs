@@ -14,12 +14,12 @@ use crate::history::transaction::Transaction;
 use crate::model::admission::{Expulsion, NotAdmitted};
 use crate::model::calls::{ClientCall, OwnCall, PeerCall, Target, Token, TransferId};
 use crate::model::condition::{Change, Condition, Decision, Subject};
-use crate::model::error::StoreFault;
-use crate::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault};
+use crate::model::error::StoreError;
+use crate::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
 use crate::model::keeping::KeepingChange;
-use crate::model::layout::{Layout, LayoutChange, LayoutFault, NoPlace};
+use crate::model::layout::{Layout, LayoutChange, LayoutError, NoPlace};
 use crate::model::member::{Member, MemberState};
 use crate::model::record::Record;
 use crate::model::summary::Root;
@@ -38,13 +38,13 @@ pub enum Input {
     /// A peer sends a request. Its sender is the id made from the key that the peer has shown.
     Request(PeerCall, Envelope<Request>),
     /// A peer answered a call, or the call failed.
-    Answered(OwnCall, Result<Envelope<Answer>, CallFault>),
+    Answered(OwnCall, Result<Envelope<Answer>, CallError>),
     /// A bootstrap node answered, or the call failed.
-    Joined(OwnCall, Result<Introduction, CallFault>),
+    Joined(OwnCall, Result<Introduction, CallError>),
     /// A persist is durable, or has failed.
-    Persisted(Token, Result<(), StoreFault>),
+    Persisted(Token, Result<(), StoreError>),
     /// A transfer ended: for each payload, whether it is here durably now.
-    Fetched(TransferId, Vec<(ContentHash, Result<(), FetchFault>)>),
+    Fetched(TransferId, Vec<(ContentHash, Result<(), FetchError>)>),
     /// Of the copies that were read for a peer's request, these are whole.
     Inspected(PeerCall, Vec<ContentHash>),
     /// A datagram came over the local network, from any sender.
@@ -75,7 +75,7 @@ pub enum Output {
     /// Something for logs and metrics.
     Event(Event),
     /// This core has ended: build a new one from the store.
-    Stop(StoreFault),
+    Stop(StoreError),
     /// This core has ended, and its identity too: make a new key durable, then build a new core with it from the store.
     IdentityTaken(Conflict),
 }
@@ -85,7 +85,7 @@ pub type Outbox = Vec<Output>;
 
 /// Why a call brought no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CallFault {
+pub enum CallError {
     /// No connection, or no answer in time.
     Unreachable,
     /// Another node than the called one is at that address. It has not got the message.
@@ -196,7 +196,7 @@ pub struct Fetch {
 
 /// Why a fetch of a payload failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FetchFault {
+pub enum FetchError {
     /// The holder does not have it.
     Absent,
     /// The holder does not answer, or went silent midway.
@@ -283,7 +283,7 @@ pub enum Standing {
 
 /// Why a message was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SayFault {
+pub enum SayError {
     /// Too many messages wait to be delivered, or the node is joining a history.
     Full(Full),
     /// Only nodes send messages of this media type.
@@ -291,12 +291,12 @@ pub enum SayFault {
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
     /// The disk failed.
-    Store(StoreFault),
+    Store(StoreError),
 }
 
 /// Why another history was not adopted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AdoptFault {
+pub enum AdoptError {
     /// This node has met no node of that history.
     Unknown,
     /// This node belongs to it already.
@@ -306,7 +306,7 @@ pub enum AdoptFault {
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
     /// The disk failed.
-    Store(StoreFault),
+    Store(StoreError),
 }
 
 /// A write.
@@ -328,7 +328,7 @@ pub struct Write {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// To [`Command::Write`].
-    Write(Result<Written, WriteFault>),
+    Write(Result<Written, WriteError>),
     /// To [`Command::MakeVisible`]: whether all of these members have said so.
     Visible(bool),
     /// To [`Command::Replicate`]: false if a live node would keep the version, but none has confirmed a copy in time.
@@ -340,17 +340,17 @@ pub enum Reply {
     /// To [`Command::Count`], in its order; `None` if the node stops.
     Count(Option<Vec<usize>>),
     /// To [`Command::Layout`]. The change is durable here.
-    Layout(Result<(), LayoutFault>),
+    Layout(Result<(), LayoutError>),
     /// To [`Command::Introduce`].
-    Introduce(Result<Member, CallFault>),
+    Introduce(Result<Member, CallError>),
     /// To [`Command::Ledger`]. A new grant and a revocation are durable here, and now spread.
-    Ledger(Result<(), LedgerFault>),
+    Ledger(Result<(), LedgerError>),
     /// To [`Command::Say`].
-    Say(Result<Said, SayFault>),
+    Say(Result<Said, SayError>),
     /// To [`Command::AdoptHistory`]: done, durably.
-    AdoptHistory(Result<Founding, AdoptFault>),
+    AdoptHistory(Result<Founding, AdoptError>),
     /// To [`Command::Forget`] and [`Command::Expel`]: the new claim, durable here, which now spreads.
-    Forget(Result<Member, ForgetFault>),
+    Forget(Result<Member, ForgetError>),
     /// To [`Command::Conclude`].
     Concluded,
     /// To [`Command::Leave`].
@@ -378,7 +378,7 @@ pub struct Written {
 
 /// Why a write failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WriteFault {
+pub enum WriteError {
     /// The precondition does not hold. This is the winner's payload, if it has one.
     Unexpected(Option<ContentHash>),
     /// The blob to delete or restore was never written.
@@ -391,7 +391,7 @@ pub enum WriteFault {
     /// would keep them.
     NotHere(ContentHash),
     /// The bucket, key or headers break a rule, or do not belong to the GUID.
-    Object(crate::model::object::BadObject),
+    Object(crate::model::object::ObjectError),
     /// The network has no place for the payload.
     NoPlace(NoPlace),
     /// The GUID names another owner.
@@ -410,12 +410,12 @@ pub enum WriteFault {
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
     /// The disk failed.
-    Store(StoreFault),
+    Store(StoreError),
 }
 
 /// Why a member was not forgotten.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ForgetFault {
+pub enum ForgetError {
     /// No member of that id is known.
     Unknown,
     /// It is this node.
@@ -425,7 +425,7 @@ pub enum ForgetFault {
     /// It belongs to another owner, and this node's is not the founder.
     OtherOwner,
     /// The disk failed.
-    Store(StoreFault),
+    Store(StoreError),
 }
 
 /// The holders of a payload.

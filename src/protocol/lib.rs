@@ -48,7 +48,7 @@ pub mod sync;
 pub mod wire;
 
 pub use io::{Command, Event, Input, Output, Persist, Reply};
-pub use model::error::StoreFault;
+pub use model::error::StoreError;
 pub use model::ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
 pub use model::member::{Member, MemberState};
 pub use model::record::Record;

@@ -47,7 +47,7 @@ use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
 use crate::history::replica::Network;
 use crate::history::seats::VOTER_GRACE;
-use crate::io::ForgetFault;
+use crate::io::ForgetError;
 use crate::model::admission::{Credentials, Expulsion, Scope};
 use crate::model::calls::Target;
 use crate::model::ids::NodeId;
@@ -557,17 +557,17 @@ impl Membership {
 
     /// An operator says that a member will not come back. Returns the claim that replaces the one held, or the one held
     /// if the member is forgotten already.
-    pub fn forget(&mut self, id: NodeId, now: Instant) -> Result<Member, ForgetFault> {
+    pub fn forget(&mut self, id: NodeId, now: Instant) -> Result<Member, ForgetError> {
         if id == self.me.id {
-            return Err(ForgetFault::Myself);
+            return Err(ForgetError::Myself);
         }
         if self.me.charter().is_some() && self.member(id).is_some_and(|member| member.owner() != self.me.owner()) {
-            return Err(ForgetFault::OtherOwner);
+            return Err(ForgetError::OtherOwner);
         }
         if self.is_live(id) {
-            return Err(ForgetFault::Live);
+            return Err(ForgetError::Live);
         }
-        self.believe_state(id, MemberState::Forgotten, now).ok_or(ForgetFault::Unknown)
+        self.believe_state(id, MemberState::Forgotten, now).ok_or(ForgetError::Unknown)
     }
 
     /// The next time at which something becomes due here.
@@ -893,9 +893,9 @@ mod tests {
     fn only_the_dead_and_gone_are_forgotten_and_untried_until_they_come_back() {
         let others = vec![member(2, 1, MemberState::Alive), member(3, 1, MemberState::Dead), member(4, 1, MemberState::Left)];
         let mut list = knowing(others.clone());
-        assert_eq!(list.forget(list.me().id, Instant(0)), Err(ForgetFault::Myself));
-        assert_eq!(list.forget(member(9, 1, MemberState::Dead).id, Instant(0)), Err(ForgetFault::Unknown));
-        assert_eq!(list.forget(others[0].id, Instant(0)), Err(ForgetFault::Live));
+        assert_eq!(list.forget(list.me().id, Instant(0)), Err(ForgetError::Myself));
+        assert_eq!(list.forget(member(9, 1, MemberState::Dead).id, Instant(0)), Err(ForgetError::Unknown));
+        assert_eq!(list.forget(others[0].id, Instant(0)), Err(ForgetError::Live));
         for other in &others[1..] {
             assert_eq!(list.forget(other.id, Instant(0)).map(|member| member.state), Ok(MemberState::Forgotten));
             assert!(list.forget(other.id, Instant(0)).is_ok(), "once more does no harm");

@@ -35,8 +35,8 @@ use crate::cas::Cas;
 use crate::history::conflict::Conflict;
 use crate::history::replica::{Asked, Replica};
 use crate::io::{
-    AdoptFault, CallFault, Command, Counters, Event, ForgetFault, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, Refusal, Reply,
-    SayFault, WriteFault, Written,
+    AdoptError, CallError, Command, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, Refusal, Reply,
+    SayError, WriteError, Written,
 };
 use crate::membership::Membership;
 use crate::membership::allowance::Allowances;
@@ -46,11 +46,11 @@ use crate::membership::lan::Lan;
 use crate::membership::probing::Probes;
 use crate::model::admission::{Credentials, Expulsion};
 use crate::model::calls::{ClientCall, OwnCall, PeerCall, Sequence, Token};
-use crate::model::error::StoreFault;
-use crate::model::grant::ledger::{Ledger, LedgerFault};
+use crate::model::error::StoreError;
+use crate::model::grant::ledger::{Ledger, LedgerError};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::item::{ItemHasher, RecordKey};
-use crate::model::layout::{LayoutFault, PlacementConfig};
+use crate::model::layout::{LayoutError, PlacementConfig};
 use crate::model::member::{Member, MemberState};
 use crate::model::schedule::Schedule;
 use crate::model::stamp::HybridClock;
@@ -169,12 +169,12 @@ struct After {
 
 impl After {
     /// The disk failed. Clients that wait for this persist get an error, and no one ever hears of the changes.
-    fn fail(self, fault: &StoreFault, out: &mut Outbox) {
+    fn fail(self, error: &StoreError, out: &mut Outbox) {
         let calls = self.write.map(|(call, ..)| call).into_iter().chain(self.replies.into_iter().map(|(call, _)| call));
-        out.extend(calls.map(|call| Output::Reply(call, Reply::Write(Err(WriteFault::Store(fault.clone()))))));
-        let forget = self.forgotten.map(|(call, _)| Output::Reply(call, Reply::Forget(Err(ForgetFault::Store(fault.clone())))));
+        out.extend(calls.map(|call| Output::Reply(call, Reply::Write(Err(WriteError::Store(error.clone()))))));
+        let forget = self.forgotten.map(|(call, _)| Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone())))));
         out.extend(forget);
-        out.extend(self.granted.map(|call| Output::Reply(call, Reply::Ledger(Err(LedgerFault::Store(fault.clone()))))));
+        out.extend(self.granted.map(|call| Output::Reply(call, Reply::Ledger(Err(LedgerError::Store(error.clone()))))));
     }
 }
 
@@ -259,7 +259,7 @@ pub struct Node<S> {
     /// Clients no longer wait for other nodes.
     concluding: bool,
     leaving: bool,
-    stopped: Option<StoreFault>,
+    stopped: Option<StoreError>,
 }
 
 impl<S: Store> Node<S> {
@@ -275,7 +275,7 @@ impl<S: Store> Node<S> {
         store: S,
         seed: [u8; 32],
         now: Now,
-    ) -> Result<Self, StoreFault> {
+    ) -> Result<Self, StoreError> {
         let me = Member {
             id: NodeId::from_public_key(&identity.key.0),
             address: config.address,
@@ -361,9 +361,9 @@ impl<S: Store> Node<S> {
     }
 
     /// The store has failed. Clients that wait get an answer, and this core does nothing more.
-    pub fn fail(&mut self, fault: StoreFault, out: &mut Outbox) {
+    pub fn fail(&mut self, error: StoreError, out: &mut Outbox) {
         if self.stopped.is_none() {
-            self.end(fault.clone(), Output::Stop(fault), out);
+            self.end(error.clone(), Output::Stop(error), out);
         }
     }
 
@@ -384,16 +384,16 @@ impl<S: Store> Node<S> {
 
     /// Handles an input and appends the resulting outputs to `out`.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Outbox) {
-        if let Some(fault) = &self.stopped {
-            refuse(fault, false, input, &self.cluster, out);
+        if let Some(error) = &self.stopped {
+            refuse(error, false, input, &self.cluster, out);
             return;
         }
         let done = match &self.renounced {
             Some(conflict) => self.wind_up(now, input, &ending(conflict), out),
             None => self.take(now, input, out).and_then(|()| self.work(now, out)),
         };
-        if let Err(fault) = done.and_then(|()| self.write_history(now, out)) {
-            self.fail(fault, out);
+        if let Err(error) = done.and_then(|()| self.write_history(now, out)) {
+            self.fail(error, out);
         }
         self.end_identity(out);
         #[cfg(debug_assertions)]
@@ -430,7 +430,7 @@ impl<S: Store> Node<S> {
         timers.into_iter().flatten().min()
     }
 
-    fn take(&mut self, now: Now, input: Input, out: &mut Outbox) -> Result<(), StoreFault> {
+    fn take(&mut self, now: Now, input: Input, out: &mut Outbox) -> Result<(), StoreError> {
         match input {
             Input::Tick => {}
             Input::Command(call, command) => self.on_command(now, call, command, out)?,
@@ -449,12 +449,12 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    fn on_persisted(&mut self, now: Now, token: Token, result: Result<(), StoreFault>, out: &mut Outbox) -> Result<(), StoreFault> {
+    fn on_persisted(&mut self, now: Now, token: Token, result: Result<(), StoreError>, out: &mut Outbox) -> Result<(), StoreError> {
         let Some(after) = self.after.remove(&token) else { return Ok(()) };
-        if let Err(fault) = result {
-            after.fail(&fault, out);
+        if let Err(error) = result {
+            after.fail(&error, out);
             self.placement.on_persist_failed(token, out);
-            return Err(fault);
+            return Err(error);
         }
         self.records.on_persisted(token, &after.keys);
         self.on_history_persisted(now, token, out)?;
@@ -492,19 +492,19 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
-    fn end(&mut self, fault: StoreFault, told: Output, out: &mut Outbox) {
-        self.telling.stop(&fault, matches!(told, Output::IdentityTaken(_)), out);
+    fn end(&mut self, error: StoreError, told: Output, out: &mut Outbox) {
+        self.telling.stop(&error, matches!(told, Output::IdentityTaken(_)), out);
         for (token, after) in std::mem::take(&mut self.after) {
-            after.fail(&fault, out);
+            after.fail(&error, out);
             self.placement.on_persist_failed(token, out);
         }
         for purpose in std::mem::take(&mut self.calls).into_values() {
             if let Purpose::Introduction(_, Some(call)) = purpose {
-                out.push(Output::Reply(call, Reply::Introduce(Err(CallFault::Refused(fault.to_string())))));
+                out.push(Output::Reply(call, Reply::Introduce(Err(CallError::Refused(error.to_string())))));
             }
         }
         for (call, ..) in std::mem::take(&mut self.expelling) {
-            out.push(Output::Reply(call, Reply::Forget(Err(ForgetFault::Store(fault.clone())))));
+            out.push(Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone())))));
         }
         self.cas.abandon(out);
         self.let_go(out);
@@ -512,7 +512,7 @@ impl<S: Store> Node<S> {
             out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
         }
         out.push(told);
-        self.stopped = Some(fault);
+        self.stopped = Some(error);
     }
 
     /// Stops all fetches, probes and pushes. Clients that wait for copies get the number reached; clients that wait for
@@ -596,7 +596,7 @@ fn tell_no_holder(waiters: Vec<ClientCall>, out: &mut Outbox) {
 }
 
 /// The answers of a core that has stopped, or that ends with its key.
-fn refuse(fault: &StoreFault, key_taken: bool, input: Input, cluster: &str, out: &mut Outbox) {
+fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out: &mut Outbox) {
     let (call, command) = match input {
         Input::Command(call, command) => (call, command),
         Input::Request(call, _) => return out.push(Output::Answer(call, Err(Refusal::Stopped { cluster: cluster.to_owned() }))),
@@ -609,20 +609,20 @@ fn refuse(fault: &StoreFault, key_taken: bool, input: Input, cluster: &str, out:
         | Input::Datagram(_) => return,
     };
     let reply = match command {
-        Command::Write(_) => Reply::Write(Err(if key_taken { WriteFault::KeyTaken } else { WriteFault::Store(fault.clone()) })),
+        Command::Write(_) => Reply::Write(Err(if key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) })),
         Command::MakeVisible(_) => Reply::Visible(false),
         Command::Replicate(..) => Reply::Replicated(false),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
         Command::Holders(_) => Reply::Holders(None),
         Command::Count(_) => Reply::Count(None),
-        Command::Layout(_) => Reply::Layout(Err(LayoutFault::Stopped)),
-        Command::Ledger(_) => Reply::Ledger(Err(LedgerFault::Store(fault.clone()))),
-        Command::Introduce(_) => Reply::Introduce(Err(CallFault::Refused(fault.to_string()))),
-        Command::Say(_) => Reply::Say(Err(if key_taken { SayFault::KeyTaken } else { SayFault::Store(fault.clone()) })),
+        Command::Layout(_) => Reply::Layout(Err(LayoutError::Stopped)),
+        Command::Ledger(_) => Reply::Ledger(Err(LedgerError::Store(error.clone()))),
+        Command::Introduce(_) => Reply::Introduce(Err(CallError::Refused(error.to_string()))),
+        Command::Say(_) => Reply::Say(Err(if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) })),
         Command::AdoptHistory(_) => {
-            Reply::AdoptHistory(Err(if key_taken { AdoptFault::KeyTaken } else { AdoptFault::Store(fault.clone()) }))
+            Reply::AdoptHistory(Err(if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) }))
         }
-        Command::Forget(_) | Command::Expel(..) => Reply::Forget(Err(ForgetFault::Store(fault.clone()))),
+        Command::Forget(_) | Command::Expel(..) => Reply::Forget(Err(ForgetError::Store(error.clone()))),
         Command::Conclude => Reply::Concluded,
         Command::Leave => Reply::Left,
     };

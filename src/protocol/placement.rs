@@ -32,11 +32,11 @@ use self::transfer::Transfers;
 use crate::io::{Outbox, Output, Persist, Reply};
 use crate::membership::Membership;
 use crate::model::calls::{ClientCall, PeerCall, Sequence, Target, Token};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::keeping::KeepingChange;
-use crate::model::layout::{Layout, LayoutFault, NetworkSettings, PlacementConfig, PlacementStatus};
+use crate::model::layout::{Layout, LayoutError, NetworkSettings, PlacementConfig, PlacementStatus};
 use crate::model::owner::OwnerId;
 use crate::model::rendezvous::{Ranking, Site};
 use crate::model::time::{Instant, Now};
@@ -223,7 +223,7 @@ impl Placement {
         records: &Records<impl Store>,
         key: RecordKey,
         version: VersionId,
-    ) -> Result<Option<Vec<NodeId>>, StoreFault> {
+    ) -> Result<Option<Vec<NodeId>>, StoreError> {
         let Some(copies) = self.copies else { return Ok(None) };
         let Some(Missing { hash, size, .. }) = payload_of(records, key, version)? else { return Ok(None) };
         let is_able = |site: &Site| site.id == members.me().id || site.offer.fits(size) && members.is_probed(site.id);
@@ -237,7 +237,7 @@ impl Placement {
         from: NodeId,
         key: RecordKey,
         version: VersionId,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         if self.copies.is_none() {
             return Ok(());
         }
@@ -291,7 +291,7 @@ impl Placement {
     }
 
     /// Any persist of the node is on disk. The payloads of its records, `keys`, go on the agenda.
-    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, token: Token, keys: &[RecordKey]) -> Result<(), StoreFault> {
+    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, token: Token, keys: &[RecordKey]) -> Result<(), StoreError> {
         let pending = self.persists.remove(&token).unwrap_or_default();
         cx.effects.extend(pending.arranged.map(|call| Effect::Output(Output::Reply(call, Reply::Layout(Ok(()))))));
         if pending.unmarks {
@@ -309,7 +309,7 @@ impl Placement {
     /// A persist of the node will never be on disk.
     pub(crate) fn on_persist_failed(&mut self, token: Token, out: &mut Outbox) {
         let client = self.persists.remove(&token).and_then(|pending| pending.arranged);
-        out.extend(client.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutFault::Stopped)))));
+        out.extend(client.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutError::Stopped)))));
     }
 
     /// The node stops, so clients get no count and peers no answer.
@@ -320,7 +320,7 @@ impl Placement {
 }
 
 /// The payload that a receipt for this version stands for.
-fn payload_of(records: &Records<impl Store>, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreFault> {
+fn payload_of(records: &Records<impl Store>, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreError> {
     let record = records.record(key)?;
     let payload = record.version_or_successor(version).and_then(|version| version.content.payload());
     Ok(payload.map(|payload| Missing { hash: payload.hash, size: payload.size, key }))

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 
 use crate::history::disk::HistoryStore;
 use crate::model::condition::{Decision, Subject};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::grant::ledger::LedgerEntry;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, SCAN_PAGE, first_key, next_key};
@@ -36,16 +36,16 @@ pub struct Missing {
 /// The durable state of a node, as of the last commit.
 pub trait Store {
     /// The committed record of that key.
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault>;
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError>;
 
     /// The keys of the committed records with that hash: one, unless hashes collide.
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault>;
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError>;
 
     /// At most `limit` committed items from `from` on, in the order of their keys. Reads no record.
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault>;
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError>;
 
     /// Calls `each` once for every committed item of these partitions. Reads no record.
-    fn scan(&self, partitions: RangeInclusive<u8>, each: &mut dyn FnMut(Item)) -> Result<(), StoreFault> {
+    fn scan(&self, partitions: RangeInclusive<u8>, each: &mut dyn FnMut(Item)) -> Result<(), StoreError> {
         let mut from = Some(first_key(KeyHash::first_of(*partitions.start())));
         while let Some(start) = from {
             let page = self.items(start, SCAN_PAGE)?;
@@ -57,7 +57,7 @@ pub trait Store {
     }
 
     /// Counts all committed items into a summary.
-    fn count(&self, hasher: &SketchHasher) -> Result<Summary, StoreFault> {
+    fn count(&self, hasher: &SketchHasher) -> Result<Summary, StoreError> {
         let mut summary = Summary::new(hasher.clone());
         self.scan(0..=u8::MAX, &mut |item| summary.add(item))?;
         Ok(summary)
@@ -65,7 +65,7 @@ pub trait Store {
 
     /// Committed records from `from` on, in the order of their keys. Stops at `limit` records, or once it has read
     /// about `budget` bytes, but returns at least one record if there is one.
-    fn records(&self, from: RecordKey, limit: usize, budget: usize) -> Result<Vec<(RecordKey, Record)>, StoreFault> {
+    fn records(&self, from: RecordKey, limit: usize, budget: usize) -> Result<Vec<(RecordKey, Record)>, StoreError> {
         let (mut records, mut bytes) = (Vec::new(), 0);
         for (key, _) in self.items(from, limit)? {
             if bytes >= budget && !records.is_empty() {
@@ -80,29 +80,29 @@ pub trait Store {
     }
 
     /// Whether the payload is here durably.
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault>;
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
     /// At most `limit` payloads that committed records name and this node lacks, after `after` in the order of hashes.
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault>;
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError>;
 
     /// At most `limit` committed records that name a payload, from `from` on.
-    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault>;
+    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreError>;
 
     /// The copy of a payload, if it is here durably.
-    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault>;
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError>;
 
     /// The committed names of a payload; `None` if no live version names it.
-    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault>;
+    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError>;
 
     /// At most `limit` payloads that committed records claim, here or not, after `after` in the order of hashes.
-    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault>;
+    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
     /// At most `limit` missing payloads whose kept copy was damaged.
-    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault>;
+    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
     /// Whether the store waits for a payload: its copy was damaged, a part of it has come, or the bytes of a covered
     /// version stay until it comes.
-    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault>;
+    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
     /// Bytes of the live versions whose GUIDs name a guest.
     fn published(&self, guest: OwnerId) -> u64;
@@ -111,10 +111,10 @@ pub trait Store {
     fn space(&self) -> Space;
 
     /// The layout that was persisted last.
-    fn layout(&self) -> Result<Layout, StoreFault>;
+    fn layout(&self) -> Result<Layout, StoreError>;
 
     /// Bytes of all payloads here.
-    fn payload_bytes(&self) -> Result<u64, StoreFault>;
+    fn payload_bytes(&self) -> Result<u64, StoreError>;
 
     /// Whether the disk still has its reserve free after writing so many records. If not, the node accepts only
     /// deletions from others.
@@ -125,10 +125,10 @@ pub trait Store {
     fn is_behind(&self) -> bool;
 
     /// The ledger of grants.
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault>;
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError>;
 
     /// A committed decision about conditional writes.
-    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault>;
+    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreError>;
 
     /// The message history.
     fn history(&self) -> &dyn HistoryStore;

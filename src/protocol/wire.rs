@@ -37,7 +37,7 @@ use crate::model::version::Malformed;
 
 pub use calls::{Answer, Kind, Request};
 pub use grants::Grants;
-pub use heartbeat::{Heartbeat, MAX_DATAGRAM, Unheard};
+pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
 pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
 pub use payloads::{Holds, HoldsAnswer, PayloadRequest, PayloadsRequest, Receipt, Receipts};
 pub use placement::{Keeps, Leaving, MAX_COUNTED};
@@ -121,7 +121,7 @@ impl Envelope<()> {
 
 impl<T: Rules> Envelope<T> {
     /// Checks bounds and the rules of records, members and messages. A message that fails changes nothing.
-    pub fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    pub fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts([self.incarnation])?;
         self.body.validate(horizon)
     }
@@ -175,7 +175,7 @@ pub struct Show {
 /// The rules that a message must keep, besides being readable.
 pub trait Rules {
     /// Checks the numbers against the horizon, and all other rules.
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         Ok(())
     }
 }
@@ -188,16 +188,16 @@ pub struct Taken {}
 
 /// Why a node rejects the body of a well-formed envelope.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadBody {
+pub enum BodyError {
     /// A record breaks a rule.
     #[error("{0}")]
     Record(#[from] Malformed),
     /// A member breaks a rule.
     #[error("{0}")]
-    Member(#[from] crate::model::member::BadMember),
+    Member(#[from] crate::model::member::MemberError),
     /// A message of the history breaks a rule.
     #[error("{0}")]
-    History(#[from] crate::history::message::BadMessage),
+    History(#[from] crate::history::message::MessageError),
     /// A number that no node can have reached.
     #[error("{0}")]
     Number(#[from] BeyondHorizon),
@@ -214,11 +214,11 @@ pub enum BadBody {
     Unordered,
 }
 
-fn at_most(found: usize, bound: usize) -> Result<(), BadBody> {
-    if found <= bound { Ok(()) } else { Err(BadBody::TooMany { found, bound }) }
+fn at_most(found: usize, bound: usize) -> Result<(), BodyError> {
+    if found <= bound { Ok(()) } else { Err(BodyError::TooMany { found, bound }) }
 }
 
-fn validate_entries(entries: &[RecordEntry], bound: usize, horizon: Horizon) -> Result<(), BadBody> {
+fn validate_entries(entries: &[RecordEntry], bound: usize, horizon: Horizon) -> Result<(), BodyError> {
     at_most(entries.len(), bound)?;
     at_most(entries.iter().map(|entry| entry.versions.versions().len()).sum(), MAX_VERSIONS_SAID)?;
     for entry in entries {
@@ -232,13 +232,13 @@ fn validate_entries(entries: &[RecordEntry], bound: usize, horizon: Horizon) -> 
 }
 
 impl Rules for Show {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         validate_entries(&self.records, MAX_RECORDS, horizon)
     }
 }
 
 impl Rules for Rumors {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.receipts.len(), MAX_RECEIPTS)?;
         members::validate_members(&self.members, MAX_FRESH_MEMBERS, horizon)?;
         at_most(self.suspicions.len(), MAX_FRESH_MEMBERS)?;

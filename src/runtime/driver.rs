@@ -33,7 +33,7 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_protocol::wire::Program;
-use gossip_cdn_protocol::{Input, Node, StoreFault};
+use gossip_cdn_protocol::{Input, Node, StoreError};
 use gossip_cdn_store::{Room, Store};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -56,7 +56,7 @@ const TURN: Duration = Duration::from_millis(5);
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// Builds a core from the store, with the node's current identity.
-pub type Build = Box<dyn Fn() -> Result<Node<Store>, StoreFault>>;
+pub type Build = Box<dyn Fn() -> Result<Node<Store>, StoreError>>;
 
 /// Runs the core and performs its outputs.
 pub struct Driver {
@@ -87,7 +87,7 @@ impl Driver {
         peers: Peers,
         transfers: Transfers,
         lan: Option<RunningLan>,
-    ) -> Result<Self, StoreFault> {
+    ) -> Result<Self, StoreError> {
         let Inbox { messages, delivered, history_persists, changes: feed, exchanged, alone } = inbox;
         let changes = Changes { feed, exchanged, me: store.identity().id };
         let core = Core::new(build()?, clock, &store, changes, delivered, history_persists, alone);
@@ -143,7 +143,7 @@ impl Driver {
                 },
                 degraded = degradation.wait_for(Option::is_some), if is_well => {
                     let why = degraded.ok().and_then(|degraded| degraded.clone()).map_or_else(String::new, |degraded| degraded.why);
-                    self.core.fail(StoreFault(why));
+                    self.core.fail(StoreError(why));
                 }
                 Some(time_limit) = OptionFuture::from(reopening.as_mut()), if !leaving => {
                     reopening = None;
@@ -183,10 +183,10 @@ impl Driver {
 
     /// Replaces the core with one that has a new key. All persists of the old core are written, so the new core sees
     /// them.
-    async fn take_key(&mut self) -> Result<(), StoreFault> {
+    async fn take_key(&mut self) -> Result<(), StoreError> {
         self.actions.clear();
         self.core.let_go();
-        let secret = clock::entropy().map_err(|error| StoreFault(error.to_string()))?;
+        let secret = clock::entropy().map_err(|error| StoreError(error.to_string()))?;
         self.store.take_key(secret).await?;
         let mut node = (self.build)()?;
         node.follow(self.core.node.counters());
@@ -277,7 +277,7 @@ impl Driver {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::history::message::{Body, Channel};
-    use gossip_cdn_protocol::io::{Say, SayFault};
+    use gossip_cdn_protocol::io::{Say, SayError};
     use gossip_cdn_protocol::node::{Config, Identity};
     use gossip_cdn_protocol::{Node, PublicKey};
     use tokio::task::unconstrained;
@@ -340,7 +340,7 @@ mod tests {
         let first = driver.messages.try_recv().unwrap();
         driver.on_messages(first);
         drop(driver);
-        assert!(matches!(waiting.await, Err(SayFault::Store(_))));
-        assert!(matches!(handle.say(message()).await, Err(SayFault::Store(_))));
+        assert!(matches!(waiting.await, Err(SayError::Store(_))));
+        assert!(matches!(handle.say(message()).await, Err(SayError::Store(_))));
     }
 }

@@ -28,7 +28,7 @@ use awc::http::{StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::io::CallFault;
+use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, MAX_BODY, Request, SMALL_CALL, VERSION};
@@ -68,24 +68,24 @@ impl Peers {
     }
 
     /// Posts a request to a node.
-    pub fn call(&self, target: Target, request: Envelope<Request>) -> impl Future<Output = Result<Envelope<Answer>, CallFault>> + use<> {
+    pub fn call(&self, target: Target, request: Envelope<Request>) -> impl Future<Output = Result<Envelope<Answer>, CallError>> + use<> {
         let (client, kind) = (self.nodes.clone(), request.body.kind());
         let url = url(request.sender, target.key, &target.address, &["/gossip/", kind.name()].concat());
         let json = json(&request.unnamed());
         async move {
             let body = post(&client, &url, json?, kind.patience()).await?;
-            kind.read_answer(&body).map_err(|fault| CallFault::Malformed(fault.to_string()))
+            kind.read_answer(&body).map_err(|fault| CallError::Malformed(fault.to_string()))
         }
     }
 
     /// Registers with the bootstrap node at `address`.
-    pub fn join(&self, address: String, join: Envelope<Join>) -> impl Future<Output = Result<Introduction, CallFault>> + use<> {
+    pub fn join(&self, address: String, join: Envelope<Join>) -> impl Future<Output = Result<Introduction, CallError>> + use<> {
         let client = self.bootstraps.clone();
         async move {
             let body = post(&client, &format!("{address}/join"), json(&join)?, SMALL_CALL).await?;
-            let answer: Envelope<Introduction> = serde_json::from_slice(&body).map_err(|fault| CallFault::Malformed(fault.to_string()))?;
+            let answer: Envelope<Introduction> = serde_json::from_slice(&body).map_err(|fault| CallError::Malformed(fault.to_string()))?;
             if answer.cluster != join.cluster {
-                return Err(CallFault::Refused(format!("it belongs to the cluster {:?}", answer.cluster)));
+                return Err(CallError::Refused(format!("it belongs to the cluster {:?}", answer.cluster)));
             }
             Ok(answer.body)
         }
@@ -110,7 +110,7 @@ impl Peers {
 pub async fn public_invitation(address: &str) -> Option<Result<Invitation, String>> {
     let request = built(Connector::new()).get(format!("{address}/invitation")).force_close();
     let Answered { status, content_type, body } = send(request, Bytes::new(), CONNECT_TIMEOUT, MAX_BODY).await.ok()?;
-    if let CallFault::Refused(why) = fault_of(status, content_type.as_ref(), &body) {
+    if let CallError::Refused(why) = fault_of(status, content_type.as_ref(), &body) {
         return Some(Err(format!("--bootstrap {address} answers {why}")));
     }
     let invitation = str::from_utf8(&body).ok()?.trim().parse().ok()?;
@@ -119,7 +119,7 @@ pub async fn public_invitation(address: &str) -> Option<Result<Invitation, Strin
 }
 
 /// Posts a message and returns the body of a 200. Sending, waiting and reading take at most `time_limit` together.
-async fn post(client: &Client, url: &str, json: Bytes, time_limit: Duration) -> Result<Bytes, CallFault> {
+async fn post(client: &Client, url: &str, json: Bytes, time_limit: Duration) -> Result<Bytes, CallError> {
     // Otherwise awc names the encoding that it takes, in 27 bytes of each call.
     let request = client.post(url).content_type("application/json").no_decompress();
     let Answered { status, content_type, body } = send(request, json, time_limit, MAX_BODY).await?;
@@ -175,22 +175,22 @@ struct Answered {
 
 /// Sends a request and reads its answer, whose body has at most `most` bytes. If a refusal has an unreadable body, its
 /// status is enough.
-async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: usize) -> Result<Answered, CallFault> {
+async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: usize) -> Result<Answered, CallError> {
     let sending = async {
         let mut answer = request.timeout(time_limit).send_body(body).await.map_err(|fault| {
             tracing::debug!("no answer: {fault}");
-            another_node(&fault).map_or(CallFault::Unreachable, CallFault::AnotherNode)
+            another_node(&fault).map_or(CallError::Unreachable, CallError::AnotherNode)
         })?;
         let (status, content_type) = (answer.status(), answer.headers().get(CONTENT_TYPE).cloned());
         let body = match answer.body().limit(most).await {
             Ok(body) => body,
             Err(_) if status != StatusCode::OK => Bytes::new(),
-            Err(PayloadError::Overflow) => return Err(CallFault::Malformed(format!("its response has more than {most} bytes"))),
-            Err(fault) => return Err(CallFault::Malformed(format!("its response was truncated: {fault}"))),
+            Err(PayloadError::Overflow) => return Err(CallError::Malformed(format!("its response has more than {most} bytes"))),
+            Err(fault) => return Err(CallError::Malformed(format!("its response was truncated: {fault}"))),
         };
         Ok(Answered { status, content_type, body })
     };
-    tokio::time::timeout(time_limit, sending).await.unwrap_or(Err(CallFault::Unreachable))
+    tokio::time::timeout(time_limit, sending).await.unwrap_or(Err(CallError::Unreachable))
 }
 
 /// The node that has answered in place of the expected one, if that is the fault.
@@ -199,8 +199,8 @@ fn another_node(fault: &SendRequestError) -> Option<NodeId> {
     fault.get_ref()?.downcast_ref().map(|AnotherNode(found)| *found)
 }
 
-fn json(body: &impl Serialize) -> Result<Bytes, CallFault> {
-    serde_json::to_vec(body).map(Bytes::from).map_err(|fault| CallFault::Malformed(fault.to_string()))
+fn json(body: &impl Serialize) -> Result<Bytes, CallError> {
+    serde_json::to_vec(body).map(Bytes::from).map_err(|fault| CallError::Malformed(fault.to_string()))
 }
 
 /// The problems with which a node or a bootstrap node refuses a message, without the common start of their types.
@@ -220,9 +220,9 @@ const REFUSALS: [&str; 11] = [
 ];
 
 /// The fault that an answer with another status than 200 means.
-fn fault_of(status: StatusCode, content_type: Option<&HeaderValue>, body: &[u8]) -> CallFault {
+fn fault_of(status: StatusCode, content_type: Option<&HeaderValue>, body: &[u8]) -> CallError {
     if status == StatusCode::TOO_MANY_REQUESTS || status == StatusCode::SERVICE_UNAVAILABLE {
-        return CallFault::Busy;
+        return CallError::Busy;
     }
     #[derive(Deserialize)]
     struct Refusal {
@@ -235,10 +235,10 @@ fn fault_of(status: StatusCode, content_type: Option<&HeaderValue>, body: &[u8])
     match refusal.as_ref().and_then(|refusal| refusal.r#type.strip_prefix("urn:gossip-cdn:problem:")) {
         Some(kind) if REFUSALS.contains(&kind) => {
             let detail = refusal.as_ref().map_or("", |refusal| &refusal.detail);
-            CallFault::Refused(format!("{}: {}", status.as_u16(), detail.chars().take(200).collect::<String>()))
+            CallError::Refused(format!("{}: {}", status.as_u16(), detail.chars().take(200).collect::<String>()))
         }
         // Another server, a proxy, or a node that does not know the route.
-        Some(_) | None => CallFault::Unreachable,
+        Some(_) | None => CallError::Unreachable,
     }
 }
 
@@ -311,25 +311,25 @@ mod tests {
     async fn only_a_node_that_speaks_gives_a_sign_of_life() {
         let (server, peers) = (server(), Peers::new(&own()));
         for (status, fault) in [
-            (404, CallFault::Unreachable),
-            (502, CallFault::Unreachable),
-            (500, CallFault::Unreachable),
-            (301, CallFault::Unreachable),
-            (204, CallFault::Unreachable),
-            (429, CallFault::Busy),
-            (503, CallFault::Busy),
+            (404, CallError::Unreachable),
+            (502, CallError::Unreachable),
+            (500, CallError::Unreachable),
+            (301, CallError::Unreachable),
+            (204, CallError::Unreachable),
+            (429, CallError::Busy),
+            (503, CallError::Busy),
         ] {
             assert_eq!(peers.call(anybody(format!("{server}/{status}")), members()).await, Err(fault), "{status}");
         }
-        assert_eq!(peers.call(anybody("http://127.0.0.1:1".into()), members()).await, Err(CallFault::Unreachable));
+        assert_eq!(peers.call(anybody("http://127.0.0.1:1".into()), members()).await, Err(CallError::Unreachable));
     }
 
     #[actix_web::test]
     async fn a_call_reaches_the_node_that_it_is_for_or_nobody() {
         let (server, peers) = (server(), Peers::new(&own()));
         let call = async |id: NodeId| peers.call(Target::new(Some(id), format!("{server}/503")), members()).await;
-        assert_eq!(call(served()).await, Err(CallFault::Busy));
-        assert_eq!(call(NodeId::from_public_key(&[3; 32])).await, Err(CallFault::AnotherNode(served())));
+        assert_eq!(call(served()).await, Err(CallError::Busy));
+        assert_eq!(call(NodeId::from_public_key(&[3; 32])).await, Err(CallError::AnotherNode(served())));
     }
 
     #[actix_web::test]
@@ -338,9 +338,9 @@ mod tests {
         let small = message(Request::Holds(Holds { hash: ContentHash([1; 32]) }));
         let calls = [small, members()].map(|request| peers.call(anybody(format!("{server}/200")), request));
         let [small, bulk] = futures_util::future::join_all(calls).await.try_into().unwrap();
-        assert_eq!(small, Err(CallFault::Unreachable));
+        assert_eq!(small, Err(CallError::Unreachable));
         // An answer came, though it is no message.
-        assert!(matches!(bulk, Err(CallFault::Malformed(_))), "{bulk:?}");
+        assert!(matches!(bulk, Err(CallError::Malformed(_))), "{bulk:?}");
     }
 
     #[test]
@@ -350,7 +350,7 @@ mod tests {
             |kind: &str| format!(r#"{{"type":"urn:gossip-cdn:problem:{kind}","title":"t","status":409,"detail":"why"}}"#).into_bytes();
         for kind in REFUSALS {
             let fault = fault_of(StatusCode::CONFLICT, Some(&problem), &body(kind));
-            assert_eq!(fault, CallFault::Refused("409: why".into()));
+            assert_eq!(fault, CallError::Refused("409: why".into()));
         }
         let text = HeaderValue::from_static("text/html");
         for (kind, body) in [
@@ -360,7 +360,7 @@ mod tests {
             (Some(&text), body("malformed")),
             (None, body("malformed")),
         ] {
-            assert_eq!(fault_of(StatusCode::NOT_FOUND, kind, &body), CallFault::Unreachable);
+            assert_eq!(fault_of(StatusCode::NOT_FOUND, kind, &body), CallError::Unreachable);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Maps the errors of the service to the error codes of S3.
 
-use gossip_cdn_protocol::model::object::BadObject;
+use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_server::request;
 use gossip_cdn_service::{Error, ErrorKind};
 use http1::StatusCode;
@@ -47,8 +47,8 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::UnknownUpload => (Code::NoSuchUpload, StatusCode::NOT_FOUND),
             K::BucketNotEmpty => (Code::BucketNotEmpty, StatusCode::CONFLICT),
             K::Invalid | K::Conflict | K::UnsupportedCoding => (Code::InvalidRequest, StatusCode::BAD_REQUEST),
-            K::InvalidObject(BadObject::Bucket) => (Code::InvalidBucketName, StatusCode::BAD_REQUEST),
-            K::InvalidObject(BadObject::HeadersTooLarge) => (Code::MetadataTooLarge, StatusCode::BAD_REQUEST),
+            K::InvalidObject(ObjectError::Bucket) => (Code::InvalidBucketName, StatusCode::BAD_REQUEST),
+            K::InvalidObject(ObjectError::HeadersTooLarge) => (Code::MetadataTooLarge, StatusCode::BAD_REQUEST),
             K::InvalidObject(_) => (Code::InvalidArgument, StatusCode::BAD_REQUEST),
             K::InvalidPart => (Code::InvalidPart, StatusCode::BAD_REQUEST),
             K::Digest => (Code::BadDigest, StatusCode::BAD_REQUEST),

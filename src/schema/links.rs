@@ -3,7 +3,7 @@
 //! A printed link ends in the file's name, because many programs look at the end of a link. The link without the name
 //! always works too, and `Location` has that one.
 
-use gossip_cdn_protocol::model::ids::BadName;
+use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::{BlobId, Payload};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -31,7 +31,7 @@ pub fn link_of(origin: &str, blob: BlobId, payload: Option<&Payload>) -> String 
 }
 
 /// The GUID in a path below `/blobs/`. The access check and the routes both use this result, so they cannot disagree.
-pub fn blob_in(path: &str) -> Result<Option<BlobId>, BadName> {
+pub fn blob_in(path: &str) -> Result<Option<BlobId>, NameError> {
     let id = path.strip_prefix("/blobs/").and_then(|rest| rest.split('/').next());
     id.filter(|id| !id.is_empty()).map(str::parse).transpose()
 }

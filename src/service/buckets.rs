@@ -13,7 +13,7 @@ use futures_util::stream;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreFault, Version, VersionId, WallTime};
+use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, VersionId, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, Store};
 
 use crate::Error;
@@ -85,18 +85,18 @@ impl Buckets {
     }
 
     /// The winner of a key, unless the key is unknown or deleted.
-    pub fn object(&self, bucket: &str, key: &str) -> Result<Option<(Stamp, Payload)>, StoreFault> {
+    pub fn object(&self, bucket: &str, key: &str) -> Result<Option<(Stamp, Payload)>, StoreError> {
         let record = self.store.blob(self.id(bucket, key))?.unwrap_or_default();
         Ok(record.winner().and_then(|winner| Some((winner.stamp, winner.content.payload()?.clone()))))
     }
 
     /// A page of a bucket's keys. It is empty if there is no such bucket.
-    pub fn keys(&self, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, StoreFault> {
+    pub fn keys(&self, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, StoreError> {
         self.store.objects(self.owner, bucket, query)
     }
 
     /// The bucket of that name.
-    pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreFault> {
+    pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
         let record = self.store.blob(self.id(name, ""))?.unwrap_or_default();
         let live = record.versions().iter().map_while(|version| Some((version.stamp, &version.content.payload()?.object.as_ref()?.facts)));
         let Some((stamp, facts)) = live.min_by_key(|(_, facts)| facts.is_empty()) else {
@@ -111,7 +111,7 @@ impl Buckets {
     }
 
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
-    pub fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, StoreFault> {
+    pub fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, StoreError> {
         self.store.buckets(self.owner, prefix, after, limit)?.iter().filter_map(|name| self.bucket(name).transpose()).collect()
     }
 
@@ -166,7 +166,7 @@ impl Buckets {
     }
 
     /// When the first object of a bucket was written; `None` if it is empty.
-    fn first_stamp(&self, bucket: &str) -> Result<Option<Stamp>, StoreFault> {
+    fn first_stamp(&self, bucket: &str) -> Result<Option<Stamp>, StoreError> {
         Ok(self.keys(bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.first().map(|object| object.stamp))
     }
 

@@ -6,12 +6,12 @@
 use std::{fmt, io};
 
 use gossip_cdn_protocol::history::message::MAX_BODY;
-use gossip_cdn_protocol::io::{NoHolder, WriteFault};
-use gossip_cdn_protocol::model::grant::ledger::{LedgerFault, MAX_COUNTING, MAX_CURRENT};
-use gossip_cdn_protocol::model::ids::BadName;
-use gossip_cdn_protocol::model::layout::{LayoutFault, NoPlace};
-use gossip_cdn_protocol::model::object::BadObject;
-use gossip_cdn_protocol::{ContentHash, StoreFault, VersionId};
+use gossip_cdn_protocol::io::{NoHolder, WriteError};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT};
+use gossip_cdn_protocol::model::ids::NameError;
+use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
+use gossip_cdn_protocol::model::object::ObjectError;
+use gossip_cdn_protocol::{ContentHash, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_store::ListError;
@@ -25,7 +25,7 @@ pub enum Error {
     /// The request breaks a rule. Has the code of the error, and a sentence that names the rule.
     Invalid(&'static str, String),
     /// The object's bucket name, key or headers are not valid.
-    Object(BadObject),
+    Object(ObjectError),
     /// The blob was never written, as far as this node knows.
     UnknownBlob,
     /// The path leads to nothing that this node shows.
@@ -91,7 +91,7 @@ pub enum Error {
     /// This node is stopping.
     Stopped,
     /// The store has failed.
-    Store(StoreFault),
+    Store(StoreError),
     /// A bug or a failure of the operating system, with a reason that only the log gets.
     Internal(String),
     /// The client may not do that.
@@ -108,7 +108,7 @@ pub enum ErrorKind {
     /// The request is malformed.
     Invalid,
     /// The object's name or headers break that rule.
-    InvalidObject(BadObject),
+    InvalidObject(ObjectError),
     /// A part of a multipart upload cannot be used.
     InvalidPart,
     /// The body does not match its checksum.
@@ -234,8 +234,8 @@ impl From<Denial> for Error {
     }
 }
 
-impl From<StoreFault> for Error {
-    fn from(error: StoreFault) -> Self {
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
         Self::Store(error)
     }
 }
@@ -246,47 +246,47 @@ impl From<NoHolder> for Error {
     }
 }
 
-impl From<LedgerFault> for Error {
-    fn from(error: LedgerFault) -> Self {
+impl From<LedgerError> for Error {
+    fn from(error: LedgerError) -> Self {
         match error {
-            LedgerFault::Full => Self::Conflict(
+            LedgerError::Full => Self::Conflict(
                 "too-many-tokens",
                 format!(
                     "{MAX_CURRENT} tokens have not expired yet, revoked ones included. Use one that is valid, or wait until one expires."
                 ),
             ),
-            LedgerFault::Unknown => Self::NotFound(
+            LedgerError::Unknown => Self::NotFound(
                 "unknown-token",
                 "This node knows no token with that id. Check `gossip-cdn tokens`, or ask the node that issued it.".to_owned(),
             ),
-            LedgerFault::Spent(left) => Self::Quota(
+            LedgerError::Spent(left) => Self::Quota(
                 "token-spent",
                 format!("This token may upload only {left} more bytes; nothing was published. Ask for a new one."),
             ),
-            LedgerFault::TooManyNodes => Self::Quota(
+            LedgerError::TooManyNodes => Self::Quota(
                 "token-spread",
                 format!("A token with an upload quota works at up to {MAX_COUNTING} nodes. Use one of the nodes that it has used before."),
             ),
-            LedgerFault::Store(error) => Self::Store(error),
+            LedgerError::Store(error) => Self::Store(error),
         }
     }
 }
 
-impl From<LayoutFault> for Error {
-    fn from(error: LayoutFault) -> Self {
+impl From<LayoutError> for Error {
+    fn from(error: LayoutError) -> Self {
         match error {
-            LayoutFault::Guest => Self::OtherOwner("Only the founder's nodes can change the settings of a network: ask the founder."),
-            LayoutFault::AllCopies => Self::Invalid(
+            LayoutError::Guest => Self::OtherOwner("Only the founder's nodes can change the settings of a network: ask the founder."),
+            LayoutError::AllCopies => Self::Invalid(
                 "all-copies",
                 "With copies=all no node can hand off a copy. Set a number first: `gossip-cdn settings copies=3`.".to_owned(),
             ),
-            LayoutFault::Stopped => Self::Stopped,
+            LayoutError::Stopped => Self::Stopped,
         }
     }
 }
 
-impl From<BadName> for Error {
-    fn from(name: BadName) -> Self {
+impl From<NameError> for Error {
+    fn from(name: NameError) -> Self {
         Self::Invalid("bad-name", format!("{name}."))
     }
 }
@@ -307,31 +307,31 @@ impl From<Stopped> for Error {
     }
 }
 
-impl From<WriteFault> for Error {
-    fn from(error: WriteFault) -> Self {
+impl From<WriteError> for Error {
+    fn from(error: WriteError) -> Self {
         let bad = |kind, detail: &str| Self::Invalid(kind, detail.to_owned());
         match error {
-            WriteFault::Unexpected(winner) => Self::Precondition(winner),
-            WriteFault::Unknown => Self::UnknownBlob,
-            WriteFault::Deleted(version) => Self::Deleted(version),
-            WriteFault::NoSuchVersion => Self::UnknownVersion,
-            WriteFault::NoPlace(why) => Self::NoPlace(why),
-            WriteFault::NotHere(_) => Self::NoHolder,
-            WriteFault::Object(error) => Self::Object(error),
-            WriteFault::NoMajority => Self::NoMajority,
-            WriteFault::Undecided => Self::Undecided,
-            WriteFault::Busy => Self::Busy(1, "Too many writes are waiting for the disk.".to_owned()),
-            WriteFault::StampsExhausted => {
+            WriteError::Unexpected(winner) => Self::Precondition(winner),
+            WriteError::Unknown => Self::UnknownBlob,
+            WriteError::Deleted(version) => Self::Deleted(version),
+            WriteError::NoSuchVersion => Self::UnknownVersion,
+            WriteError::NoPlace(why) => Self::NoPlace(why),
+            WriteError::NotHere(_) => Self::NoHolder,
+            WriteError::Object(error) => Self::Object(error),
+            WriteError::NoMajority => Self::NoMajority,
+            WriteError::Undecided => Self::Undecided,
+            WriteError::Busy => Self::Busy(1, "Too many writes are waiting for the disk.".to_owned()),
+            WriteError::StampsExhausted => {
                 bad("stamps-exhausted", "A version of this blob has the highest possible stamp; write under another id.")
             }
-            WriteFault::HistoryTooLong => {
+            WriteError::HistoryTooLong => {
                 bad("history-too-long", "Too many nodes have written this blob for one vector clock; write under another id.")
             }
-            WriteFault::OtherOwner => {
+            WriteError::OtherOwner => {
                 Self::OtherOwner("This GUID names another owner, and only that owner's nodes can replace or delete it.")
             }
-            WriteFault::KeyTaken => Self::KeyTaken,
-            WriteFault::Store(error) => Self::Store(error),
+            WriteError::KeyTaken => Self::KeyTaken,
+            WriteError::Store(error) => Self::Store(error),
         }
     }
 }

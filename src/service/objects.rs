@@ -1,6 +1,6 @@
 //! The metadata of an object: which headers of an upload are stored and sent to its readers.
 
-use gossip_cdn_protocol::model::object::{BadObject, Object, is_kept_header};
+use gossip_cdn_protocol::model::object::{Object, ObjectError, is_kept_header};
 
 use crate::Error;
 
@@ -11,7 +11,7 @@ use crate::Error;
 pub fn describe<'a>(bucket: &str, key: &str, lines: impl Iterator<Item = (&'a str, &'a [u8])>) -> Result<Object, Error> {
     let mut object = Object::new(bucket, key);
     for (name, value) in lines.filter(|(name, _)| is_kept_header(name)) {
-        let value = str::from_utf8(value).map_err(|_| Error::Object(BadObject::Header))?;
+        let value = str::from_utf8(value).map_err(|_| Error::Object(ObjectError::Header))?;
         object.headers.entry(name.to_owned()).and_modify(|joined| joined.extend([", ", value])).or_insert_with(|| value.to_owned());
     }
     object.validate().map(|()| object).map_err(Error::Object)

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::item::ItemHasher;
-use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp, StoreFault, Version};
+use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp, StoreError, Version};
 use proptest::test_runner::{Config, FileFailurePersistence};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -28,7 +28,7 @@ pub(super) fn cases(cases: u32) -> Config {
 /// A store whose writer runs until the fixture is dropped.
 pub(super) struct Fixture {
     pub(super) store: Store,
-    writer: Option<JoinHandle<Result<(), StoreFault>>>,
+    writer: Option<JoinHandle<Result<(), StoreError>>>,
     dir: Option<TempDir>,
 }
 
@@ -61,7 +61,7 @@ impl Fixture {
         Self::at(dir).unwrap()
     }
 
-    pub(super) fn stop(&mut self) -> Result<(), StoreFault> {
+    pub(super) fn stop(&mut self) -> Result<(), StoreError> {
         self.store.close();
         self.writer.take().map_or(Ok(()), |writer| writer.join().unwrap())
     }
@@ -112,7 +112,7 @@ impl Fixture {
 
 impl Store {
     /// Queues a change, and waits for room.
-    pub(crate) async fn persist(&self, persist: Persist) -> oneshot::Receiver<Result<(), StoreFault>> {
+    pub(crate) async fn persist(&self, persist: Persist) -> oneshot::Receiver<Result<(), StoreError>> {
         let (reply, durable) = oneshot::channel();
         self.clone().room().await.persist(persist, reply);
         durable
@@ -139,7 +139,7 @@ impl Drop for Fixture {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test has no app to make its threads")]
-pub(super) fn start(writer: Writer) -> JoinHandle<Result<(), StoreFault>> {
+pub(super) fn start(writer: Writer) -> JoinHandle<Result<(), StoreError>> {
     std::thread::Builder::new().spawn(move || writer.run()).unwrap()
 }
 

@@ -13,7 +13,7 @@ use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch, Entry};
-use gossip_cdn_protocol::{ContentHash, StoreFault};
+use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 use uuid::Uuid;
 
@@ -47,51 +47,51 @@ pub struct History {
 impl Store {
     /// The history that the node belongs to. Before it belongs to one, this holds the messages that it keeps until
     /// then. `None` if there is nothing at all.
-    pub fn history(&self) -> Result<Option<History>, StoreFault> {
+    pub fn history(&self) -> Result<Option<History>, StoreError> {
         reading(|| History::current(self.shared.view()?))
     }
 
     /// The histories that the node left for another one, in the order of their ids.
-    pub fn histories_set_aside(&self) -> Result<Vec<(Founding, HistorySize)>, StoreFault> {
+    pub fn histories_set_aside(&self) -> Result<Vec<(Founding, HistorySize)>, StoreError> {
         reading(|| set_aside(&self.shared.view()?))
     }
 
     /// Reads from the current history. Returns `nothing` if there is none.
-    fn of_history<T>(&self, nothing: T, read: impl FnOnce(&History) -> Result<T, Error>) -> Result<T, StoreFault> {
+    fn of_history<T>(&self, nothing: T, read: impl FnOnce(&History) -> Result<T, Error>) -> Result<T, StoreError> {
         self.history()?.map_or(Ok(nothing), |history| reading(|| read(&history)))
     }
 }
 
 impl HistoryStore for Store {
-    fn remembered(&self) -> Result<Remembered, StoreFault> {
+    fn remembered(&self) -> Result<Remembered, StoreError> {
         self.of_history(Remembered::default(), History::remembered)
     }
 
-    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault> {
+    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError> {
         self.of_history(Vec::new(), |history| history.slots(from, limit))
     }
 
-    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault> {
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreError> {
         self.of_history(None, |history| link(&history.view, history.id, slot))
     }
 
-    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault> {
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreError> {
         self.of_history(None, |history| history.ballot(slot))
     }
 
-    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault> {
+    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreError> {
         self.of_history(Vec::new(), |history| history.places(from, limit))
     }
 
-    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreFault> {
+    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreError> {
         self.of_history(None, |history| Ok(history.delivered(id)?.map(|(place, _)| place)))
     }
 
-    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreFault> {
+    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreError> {
         self.of_history(None, |history| Ok(history.known(id)?.map(|(message, _)| message)))
     }
 
-    fn first_index_after(&self, slot: u64) -> Result<u64, StoreFault> {
+    fn first_index_after(&self, slot: u64) -> Result<u64, StoreError> {
         self.of_history(1, |history| history.first_index_after(slot))
     }
 }
@@ -114,7 +114,7 @@ impl History {
 
     /// At most `limit` messages that were delivered here after that index, in this node's order; see [`PAGE_BYTES`].
     /// The page is empty if there are none.
-    pub fn page(&self, after: u64, limit: usize) -> Result<Vec<(Place, Message)>, StoreFault> {
+    pub fn page(&self, after: u64, limit: usize) -> Result<Vec<(Place, Message)>, StoreError> {
         reading(|| {
             let (mut page, mut bytes, mut slot) = (Vec::new(), 0, None);
             for row in self.placed(after.saturating_add(1))?.take(limit) {
@@ -131,7 +131,7 @@ impl History {
     }
 
     /// A message that is known here, and its place once it is delivered.
-    pub fn find(&self, id: MessageId) -> Result<Option<(Message, Option<Place>)>, StoreFault> {
+    pub fn find(&self, id: MessageId) -> Result<Option<(Message, Option<Place>)>, StoreError> {
         reading(|| self.known(id))
     }
 

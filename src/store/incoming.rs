@@ -21,7 +21,7 @@ use bao_tree::io::outboard::PostOrderOutboard;
 use bao_tree::io::sync::{DecodeResponseIter, OutboardMut};
 use bao_tree::io::{BaoContentItem, DecodeError, Leaf};
 use gossip_cdn_protocol::placement::parts::{GROUP, LeaseId};
-use gossip_cdn_protocol::{ContentHash, Instant, NodeId, StoreFault};
+use gossip_cdn_protocol::{ContentHash, Instant, NodeId, StoreError};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -87,7 +87,7 @@ impl Store {
     /// Begins a transfer of a large payload from one more peer. It shares the work with the transfers under way, and
     /// continues where earlier ones stopped. Fails if the payload is arriving in another size, or if there is no room
     /// for its missing bytes. Blocks while it reads what an earlier run left of the payload.
-    pub fn incoming(&self, hash: ContentHash, size: u64) -> Result<Incoming, StoreFault> {
+    pub fn incoming(&self, hash: ContentHash, size: u64) -> Result<Incoming, StoreError> {
         let arrival = self.shared.arrivals.join(&self.shared, hash, size)?;
         Ok(Incoming { shared: Arc::clone(&self.shared), arrival, holder: None })
     }

@@ -71,7 +71,7 @@ use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
-use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreFault};
+use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreError};
 use parking_lot::Mutex;
 use redb::Error;
 use serde::{Deserialize, Serialize};
@@ -328,7 +328,7 @@ impl Store {
 
     /// Opens the store again, in a new generation, after everything queued before was answered. Reads fail meanwhile.
     /// The store counts as degraded until [`Self::recovered`].
-    pub async fn reopen(&self) -> Result<(), StoreFault> {
+    pub async fn reopen(&self) -> Result<(), StoreError> {
         self.shared.queue.ask(Request::Reopen).await
     }
 
@@ -371,17 +371,17 @@ impl Store {
 
     /// Takes another key, made from a secure random seed, after everything queued. The key is durable when this
     /// returns.
-    pub async fn take_key(&self, secret: [u8; 32]) -> Result<(), StoreFault> {
+    pub async fn take_key(&self, secret: [u8; 32]) -> Result<(), StoreError> {
         self.shared.queue.ask(|reply| Request::Key(secret, reply)).await
     }
 
     /// The persisted members, in the order of their node ids.
-    pub fn members(&self) -> Result<Vec<Member>, StoreFault> {
+    pub fn members(&self) -> Result<Vec<Member>, StoreError> {
         reading(|| self.shared.view()?.range(tables::MEMBERS, ..)?.map(|row| tables::from_json(row?.1.value())).collect())
     }
 
     /// The addresses that were introduced by hand and never answered.
-    pub fn contacts(&self) -> Result<Vec<String>, StoreFault> {
+    pub fn contacts(&self) -> Result<Vec<String>, StoreError> {
         reading(|| self.shared.view()?.meta(tables::CONTACTS)).map(Option::unwrap_or_default)
     }
 
@@ -396,12 +396,12 @@ impl Store {
     }
 
     /// The committed record of a blob.
-    pub fn blob(&self, blob: BlobId) -> Result<Option<Record>, StoreFault> {
+    pub fn blob(&self, blob: BlobId) -> Result<Option<Record>, StoreError> {
         gossip_cdn_protocol::Store::record(self, self.key(blob))
     }
 
     /// The committed record of a blob, and a view of its payloads as of the same commit.
-    pub fn read_view(&self, blob: BlobId) -> Result<Option<(Record, ReadView)>, StoreFault> {
+    pub fn read_view(&self, blob: BlobId) -> Result<Option<(Record, ReadView)>, StoreError> {
         reading(|| {
             let noted = self.shared.damages.noted();
             let view = self.shared.view()?;
@@ -417,7 +417,7 @@ impl Store {
 
     /// A payload; `None` if it is not here or its copy is damaged. On the first read since the start, a small payload
     /// is checked at once and a large one when its bytes are read.
-    pub fn payload(&self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreFault> {
+    pub fn payload(&self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
         payloads::open(&self.shared, None, hash)
     }
 
@@ -498,7 +498,7 @@ pub struct ReadView {
 
 impl ReadView {
     /// A payload of the blob for a client, like [`Store::payload`]. A payload that is read often comes from memory.
-    pub fn payload(self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreFault> {
+    pub fn payload(self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
         let Self { shared, noted, view } = self;
         if let Some(bytes) = shared.hot.get(hash).filter(|_| !shared.damages.is_noted(hash)) {
             shared.space.on_read(hash);
@@ -525,7 +525,7 @@ impl Shared {
         self.queue.wake();
     }
 
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         if self.damages.is_noted(hash) {
             return Ok(false);
         }
@@ -559,7 +559,7 @@ impl Shared {
 }
 
 /// Reads the database. redb may panic on a damaged page, and that becomes an error like any other.
-fn reading<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<T, StoreFault> {
+fn reading<T>(read: impl FnOnce() -> Result<T, Error>) -> Result<T, StoreError> {
     unless_damaged(read).map_err(store_error)
 }
 
@@ -570,8 +570,8 @@ fn unless_damaged<T>(act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error>
 }
 
 /// Converts an error of redb.
-fn store_error(error: Error) -> StoreFault {
-    StoreFault(error.to_string())
+fn store_error(error: Error) -> StoreError {
+    StoreError(error.to_string())
 }
 
 #[cfg(test)]

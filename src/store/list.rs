@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use gossip_cdn_protocol::{BlobId, Record, StoreFault};
+use gossip_cdn_protocol::{BlobId, Record, StoreError};
 use redb::Error;
 use uuid::Uuid;
 
@@ -76,7 +76,7 @@ pub enum ListError {
     NoIndex,
     /// The store cannot be read.
     #[error("{0}")]
-    Store(#[from] StoreFault),
+    Store(#[from] StoreError),
 }
 
 impl From<Error> for ListError {

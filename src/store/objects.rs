@@ -10,7 +10,7 @@
 
 use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{ContentHash, Payload, Stamp, StoreFault};
+use gossip_cdn_protocol::{ContentHash, Payload, Stamp, StoreError};
 use redb::Error;
 
 use super::tables::encoding::{Rest, write_number, write_text};
@@ -69,13 +69,13 @@ impl KeyQuery<'_> {
 
 impl Store {
     /// A page of a bucket, without the object that holds its settings.
-    pub fn objects(&self, owner: OwnerId, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, StoreFault> {
+    pub fn objects(&self, owner: OwnerId, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, StoreError> {
         reading(|| page(&self.shared.view()?, &index_key(owner, bucket, ""), query))
     }
 
     /// The names of an owner's buckets that begin with `prefix` and come after `after`, in order. A bucket is there if
     /// it has settings or an object.
-    pub fn buckets(&self, owner: OwnerId, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>, StoreFault> {
+    pub fn buckets(&self, owner: OwnerId, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>, StoreError> {
         let query = KeyQuery { prefix, delimiter: "\0", after: &format!("{after}\0"), limit };
         let page = reading(|| page(&self.shared.view()?, &owner.0.to_be_bytes(), query))?;
         Ok(page.folders.iter().map(|folder| folder.trim_end_matches('\0').to_owned()).collect())

@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 
 use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
-use gossip_cdn_protocol::{ContentHash, StoreFault};
+use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 
 use super::remote::object::RemoteObject;
@@ -192,7 +192,7 @@ pub enum PutError {
     Local(#[from] io::Error),
     /// The database cannot be written.
     #[error("{0}")]
-    Store(#[from] StoreFault),
+    Store(#[from] StoreError),
 }
 
 /// How often to look for a payload: it may be collected and come back between the look-up and the opening of its file.
@@ -200,7 +200,7 @@ const LOOKS: usize = 3;
 
 /// Opens a payload. Looks for it in `snapshot` first, if that is given. `None` if it is not here or its copy is
 /// damaged.
-pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreFault> {
+pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
     if shared.damages.is_noted(hash) {
         return Ok(None);
     }
@@ -222,7 +222,7 @@ pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: Conte
             },
             Err(error) => Err(error),
         };
-        return opened.map_err(|error| StoreFault(format!("cannot open the file of payload {hash}: {error}")));
+        return opened.map_err(|error| StoreError(format!("cannot open the file of payload {hash}: {error}")));
     }
     shared.note_damage(hash, Evidence::NoFile);
     Ok(None)

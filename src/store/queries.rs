@@ -12,7 +12,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::sketch::SketchHasher;
 use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, ContentHash, Record, StoreFault};
+use gossip_cdn_protocol::{BlobId, ContentHash, Record, StoreError};
 use uuid::Uuid;
 
 use crate::tables::{self, encoding, rows};
@@ -20,7 +20,7 @@ use crate::view::Found;
 use crate::{Shared, Store, journal, reading};
 
 impl gossip_cdn_protocol::Store for Store {
-    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault> {
+    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreError> {
         reading(|| {
             self.shared
                 .view()?
@@ -30,15 +30,15 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError> {
         reading(|| self.shared.view()?.meta(tables::LEDGER)).map(Option::unwrap_or_default)
     }
 
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         reading(|| self.shared.view()?.record(key))
     }
 
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         let end = |blob| tables::key_bytes(RecordKey { hash, blob: BlobId(blob) });
         let (first, last) = (end(Uuid::nil()), end(Uuid::max()));
         reading(|| {
@@ -48,7 +48,7 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let from = tables::key_bytes(from);
         reading(|| {
             let view = self.shared.view()?;
@@ -59,14 +59,14 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    fn count(&self, _: &SketchHasher) -> Result<Summary, StoreFault> {
+    fn count(&self, _: &SketchHasher) -> Result<Summary, StoreError> {
         // The opening counted all records already: do not read them twice.
         let counted = self.shared.counted.lock().take();
         let look = || Ok(rows::check(|| self.shared.view(), &self.shared.hasher)?.summary);
         counted.map_or_else(|| reading(look), Ok)
     }
 
-    fn records(&self, from: RecordKey, limit: usize, budget: usize) -> Result<Vec<(RecordKey, Record)>, StoreFault> {
+    fn records(&self, from: RecordKey, limit: usize, budget: usize) -> Result<Vec<(RecordKey, Record)>, StoreError> {
         let from = tables::key_bytes(from);
         reading(|| {
             let view = self.shared.view()?;
@@ -83,11 +83,11 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         self.shared.holds(hash)
     }
 
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault> {
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
         let start = after.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
         reading(|| {
             let view = self.shared.view()?;
@@ -101,28 +101,28 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreError> {
         let from = tables::key_bytes(first_key(from));
         reading(|| self.shared.view()?.naming(hash, from)?.take(limit).map(|key| Ok(tables::key_of(&key?))).collect())
     }
 
-    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         if self.shared.damages.is_noted(hash) { Ok(None) } else { reading(|| self.shared.view()?.copy(hash)) }
     }
 
-    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError> {
         reading(|| self.shared.view()?.names(hash))
     }
 
-    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
         reading(|| self.shared.view()?.claimed(after, limit))
     }
 
-    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
         reading(|| self.shared.view()?.range(tables::DAMAGED, ..)?.take(limit).map(|row| Ok(ContentHash(*row?.0.value()))).collect())
     }
 
-    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.shared.arrivals.has_begun(hash) || reading(|| self.shared.view()?.awaits(hash))?)
     }
 
@@ -134,12 +134,12 @@ impl gossip_cdn_protocol::Store for Store {
         self.shared.space()
     }
 
-    fn layout(&self) -> Result<Layout, StoreFault> {
+    fn layout(&self) -> Result<Layout, StoreError> {
         let older = || Layout { settings: Some(NetworkSettings::default()), ..Layout::default() };
         Ok(reading(|| self.shared.view()?.meta(tables::LAYOUT))?.unwrap_or_else(older))
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreFault> {
+    fn payload_bytes(&self) -> Result<u64, StoreError> {
         Ok(self.usage().payload_bytes)
     }
 

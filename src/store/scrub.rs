@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_protocol::{StoreFault, WallTime};
+use gossip_cdn_protocol::{StoreError, WallTime};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -84,7 +84,7 @@ pub struct Scrubber {
 
 impl Scrubber {
     /// A scrubber of that store, and the handle that starts scrubs.
-    pub fn new(store: Store, wall: fn() -> WallTime, pace: Pace) -> Result<(Self, Scrub), StoreFault> {
+    pub fn new(store: Store, wall: fn() -> WallTime, pace: Pace) -> Result<(Self, Scrub), StoreError> {
         let now = wall().0;
         let known = store.scrub()?;
         let fresh = known.is_none();
@@ -103,7 +103,7 @@ impl Scrubber {
         }
     }
 
-    async fn work(&mut self) -> Result<Infallible, StoreFault> {
+    async fn work(&mut self) -> Result<Infallible, StoreError> {
         if self.fresh {
             self.keep().await?;
             self.fresh = false;
@@ -136,7 +136,7 @@ impl Scrubber {
         *state = ScrubState { running: true, begun: (self.wall)().0, finished: state.finished, ..ScrubState::default() };
     }
 
-    async fn pass(&mut self) -> Result<(), StoreFault> {
+    async fn pass(&mut self) -> Result<(), StoreError> {
         self.keep().await?;
         tracing::info!("scrub started");
         while let Some(hash) = self.store.next_payload(self.scrub.state().behind)? {
@@ -166,7 +166,7 @@ impl Scrubber {
         self.keep().await
     }
 
-    async fn look(&mut self, mut steps: Steps) -> Result<(), StoreFault> {
+    async fn look(&mut self, mut steps: Steps) -> Result<(), StoreError> {
         loop {
             let looked = spawn_blocking(move || {
                 let result = steps.step();
@@ -215,7 +215,7 @@ impl Scrubber {
         }
     }
 
-    async fn keep(&mut self) -> Result<(), StoreFault> {
+    async fn keep(&mut self) -> Result<(), StoreError> {
         self.kept = Instant::now();
         let state = self.scrub.state();
         self.store.keep_scrub(&state).await
@@ -223,6 +223,6 @@ impl Scrubber {
 }
 
 /// The error for a check that panicked: the store cannot be trusted with more.
-fn broken(error: tokio::task::JoinError) -> StoreFault {
-    StoreFault(error.to_string())
+fn broken(error: tokio::task::JoinError) -> StoreError {
+    StoreError(error.to_string())
 }

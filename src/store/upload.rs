@@ -10,7 +10,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreFault};
+use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreError};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -58,7 +58,7 @@ impl Store {
     }
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
-    pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreFault> {
+    pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreError> {
         if let Some(bytes) = self.shared.pins.peek_waiting(hash) {
             let row =
                 PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), is_cache: false, _pin: Pin::new(&self.shared, hash) };

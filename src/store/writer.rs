@@ -12,7 +12,7 @@ pub(super) mod queue;
 
 use std::sync::Arc;
 
-use gossip_cdn_protocol::StoreFault;
+use gossip_cdn_protocol::StoreError;
 use tokio::sync::mpsc;
 
 use super::{Shared, store_error, unless_damaged};
@@ -39,7 +39,7 @@ impl Writer {
     }
 
     /// Writes until [`super::Store::close`] is called and the queue is empty. Blocks: give it a thread of its own.
-    pub fn run(mut self) -> Result<(), StoreFault> {
+    pub fn run(mut self) -> Result<(), StoreError> {
         while let Some(first) = self.held.take().or_else(|| self.requests.blocking_recv()) {
             let failed = self.committer.error.clone();
             if let Request::Reopen(_) = first {
@@ -217,7 +217,7 @@ mod tests {
         let mut durable = store.persist(kept(1)).await;
         let head = writer.requests.try_recv().unwrap();
         let batch = writer.gather(head);
-        let error = StoreFault("it is broken".to_owned());
+        let error = StoreError("it is broken".to_owned());
         writer.committer.error = Some(error.clone());
         let before = writer.committer.journal.sequence();
         writer.write(batch);
@@ -331,7 +331,7 @@ mod tests {
         bytes: Vec<u8>,
         stored: super::super::Stored,
         record: Record,
-        durable: tokio::sync::oneshot::Receiver<Result<(), StoreFault>>,
+        durable: tokio::sync::oneshot::Receiver<Result<(), StoreError>>,
     }
 
     async fn uploaded(size: usize) -> Uploaded {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_protocol::model::object::{BadObject, is_bucket_name};
+use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 
 use super::{ConfigError, NodeConfig};
 use gossip_cdn_runtime::peers::host_of;
@@ -19,7 +19,7 @@ pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String,
         }
         match value.split_once('=') {
             None => hosts.push(value),
-            Some((_, bucket)) if !is_bucket_name(bucket) => return refuse(&BadObject::Bucket.to_string()),
+            Some((_, bucket)) if !is_bucket_name(bucket) => return refuse(&ObjectError::Bucket.to_string()),
             Some((name, _)) if !is_base_url(&format!("http://{name}")) => {
                 return refuse("expected NAME=BUCKET, such as www.example.org=site");
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix_web::http::header;
 use actix_web::web::{Data, Json, Path};
 use actix_web::{HttpResponse, delete, get, post};
-use gossip_cdn_protocol::io::{CallFault, MemberView};
+use gossip_cdn_protocol::io::{CallError, MemberView};
 use gossip_cdn_protocol::model::admission;
 use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_protocol::{NodeId, WallTime};
@@ -50,11 +50,11 @@ pub(crate) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, 
             let view = MemberView { member, is_self: false, last_heard: Some(Duration::ZERO) };
             Ok(HttpResponse::Ok().json(shown(&view, (service.wall)())))
         }
-        Err(CallFault::Unreachable | CallFault::AnotherNode(_) | CallFault::Busy) => {
+        Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => {
             Ok(HttpResponse::Accepted().insert_header((header::RETRY_AFTER, "5")).json(serde_json::json!({ "address": address })))
         }
-        Err(CallFault::Refused(why)) => Err(Error::Conflict("other-cluster", format!("The node cannot be introduced: {why}.")).into()),
-        Err(CallFault::Malformed(why)) => {
+        Err(CallError::Refused(why)) => Err(Error::Conflict("other-cluster", format!("The node cannot be introduced: {why}.")).into()),
+        Err(CallError::Malformed(why)) => {
             let problem = errors::problem(&Error::Invalid("no-node", format!("The server at {address} is not a Gossip CDN node.")));
             Err(HttpError(problem.private(why)))
         }

@@ -7,7 +7,7 @@ use actix_web::{HttpResponse, get};
 use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
-use gossip_cdn_protocol::{NodeId, StoreFault};
+use gossip_cdn_protocol::{NodeId, StoreError};
 use gossip_cdn_schema::status::{
     Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, Misbehaved, StatusResponse, TransactionResponse,
 };
@@ -51,7 +51,7 @@ fn epoch(told: &HistoryStatus, me: NodeId) -> EpochResponse {
     }
 }
 
-fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryResponse, StoreFault> {
+fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
     let size = store.history()?.map(|history| history.size()).unwrap_or_default();
     Ok(HistoryResponse {
         messages: size.messages,

@@ -4,7 +4,7 @@
 
 use actix_web::HttpRequest;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::object::{BadObject, is_bucket_name};
+use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_schema::keys::split;
 use gossip_cdn_service::Error;
@@ -50,7 +50,11 @@ impl KeyPath {
 
 /// Refuses a name that no bucket can have.
 pub(crate) fn bucket_name(name: &str) -> Result<&str, Error> {
-    if is_bucket_name(name) { Ok(name) } else { Err(Error::Invalid("bad-bucket", format!("Choose another name: {}.", BadObject::Bucket))) }
+    if is_bucket_name(name) {
+        Ok(name)
+    } else {
+        Err(Error::Invalid("bad-bucket", format!("Choose another name: {}.", ObjectError::Bucket)))
+    }
 }
 
 #[cfg(test)]

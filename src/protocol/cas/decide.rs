@@ -8,7 +8,7 @@ use super::{Cas, Context, Effect};
 use crate::history::disk::HistoryChange;
 use crate::io::{Persist, RecordChange};
 use crate::model::condition::{Decision, Subject};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
 use crate::model::owner::OwnerId;
@@ -20,7 +20,7 @@ use crate::sync::merge::merged;
 
 impl Cas {
     /// A decision, durable or not.
-    pub(super) fn decision(&self, cx: &Context<'_, impl Store>, subject: Subject) -> Result<Option<Decision>, StoreFault> {
+    pub(super) fn decision(&self, cx: &Context<'_, impl Store>, subject: Subject) -> Result<Option<Decision>, StoreError> {
         match self.unsaved.get(&subject) {
             Some((decision, _)) => Ok(Some(*decision)),
             None => cx.records.store().decision(subject),
@@ -28,7 +28,7 @@ impl Cas {
     }
 
     /// Decides the conditional writes that a persist delivers, and adds the results to it.
-    pub(crate) fn decide_delivered(&mut self, cx: &mut Context<'_, impl Store>, persist: &mut Persist) -> Result<(), StoreFault> {
+    pub(crate) fn decide_delivered(&mut self, cx: &mut Context<'_, impl Store>, persist: &mut Persist) -> Result<(), StoreError> {
         let delivered = |change: &HistoryChange| {
             let HistoryChange::Deliver(_, message) = change else { return None };
             Some((message.id, message.conditional_write()?))
@@ -51,7 +51,7 @@ impl Cas {
         from: NodeId,
         write: &ConditionalWrite,
         persist: &mut Persist,
-    ) -> Result<Option<Decision>, StoreFault> {
+    ) -> Result<Option<Decision>, StoreError> {
         let request =
             write.request.filter(|_| !is_planted(Bug::RequestForgotten)).map(|_| Subject { request: write.request, ..write.subject() });
         if let Some(request) = request
@@ -84,7 +84,7 @@ fn counts(cx: &Context<'_, impl Store>, write: &ConditionalWrite) -> bool {
 }
 
 /// Merges the version of a write that succeeded, and asks the node that proposed it for the bytes.
-fn add_version(cx: &mut Context<'_, impl Store>, from: NodeId, write: &ConditionalWrite, persist: &mut Persist) -> Result<(), StoreFault> {
+fn add_version(cx: &mut Context<'_, impl Store>, from: NodeId, write: &ConditionalWrite, persist: &mut Persist) -> Result<(), StoreError> {
     let Some(version) = &write.version else { return Ok(()) };
     if !is_within_reach(cx.now, write.seal.as_ref().map_or(OwnerId::FOUNDER, |(writer, _)| writer.owner()), version.stamp) {
         return Ok(());

@@ -1,7 +1,7 @@
 //! The conditional writes of this node's clients, from the command to the reply.
 //!
-//! 1. A write enters the history only while this node believes a majority of the voters alive. Before that, a fault means
-//!    that nothing has changed. After that, the only fault is [`WriteFault::Undecided`].
+//! 1. A write enters the history only while this node believes a majority of the voters alive. Before that, an error means
+//!    that nothing has changed. After that, the only error is [`WriteError::Undecided`].
 //! 2. This node proposes one version of a blob at a time, because a second one could not have seen the first.
 //! 3. If another write came first, this node judges the condition again, by the record that has that write.
 //! 4. The refusal of a request with a name is ordered too, because an earlier attempt may be on its way.
@@ -16,10 +16,10 @@ use super::decide::is_within_reach;
 use super::write::ConditionalWrite;
 use super::{Cas, Context, Effect};
 use crate::history::message::{MAX_BODY, MessageId};
-use crate::io::{Outbox, Output, Reply, Write, WriteFault, Written};
+use crate::io::{Outbox, Output, Reply, Write, WriteError, Written};
 use crate::model::calls::{ClientCall, Token};
 use crate::model::condition::{Change, Decision, Subject};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::member::MemberState;
 use crate::model::stamp::Stamp;
@@ -48,8 +48,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    fn fail(&self, fault: WriteFault) -> Output {
-        Output::Reply(self.call, Reply::Write(Err(fault)))
+    fn fail(&self, error: WriteError) -> Output {
+        Output::Reply(self.call, Reply::Write(Err(error)))
     }
 }
 
@@ -72,7 +72,7 @@ impl Cas {
     /// Answers the clients that have waited too long for a delivery.
     pub(crate) fn end_waits(&mut self, now: Instant, out: &mut Outbox) {
         let late = self.sent.extract_if(.., |_, (writer, _)| writer.until <= now && !writer.is_saving);
-        out.extend(late.map(|(_, (writer, _))| writer.fail(WriteFault::Undecided)));
+        out.extend(late.map(|(_, (writer, _))| writer.fail(WriteError::Undecided)));
     }
 
     /// A message of this node is on the disk.
@@ -93,15 +93,15 @@ impl Cas {
 
     /// This node will not see the delivery of the messages that it has sent.
     pub(crate) fn abandon(&mut self, out: &mut Outbox) {
-        out.extend(take(&mut self.sent).values().map(|(writer, _)| writer.fail(WriteFault::Undecided)));
+        out.extend(take(&mut self.sent).values().map(|(writer, _)| writer.fail(WriteError::Undecided)));
     }
 
     /// Lets no client wait for other nodes any more, because this one stops.
     pub(crate) fn stop(&mut self, out: &mut Outbox) {
         self.sent.values_mut().for_each(|(writer, _)| writer.until = Instant(0));
         self.end_waits(Instant(0), out);
-        out.extend(self.decided.drain(..).map(|(_, writer, ..)| writer.fail(WriteFault::Undecided)));
-        out.extend(self.queued.drain(..).map(|writer| writer.fail(WriteFault::NoMajority)));
+        out.extend(self.decided.drain(..).map(|(_, writer, ..)| writer.fail(WriteError::Undecided)));
+        out.extend(self.queued.drain(..).map(|writer| writer.fail(WriteError::NoMajority)));
     }
 
     /// Queues a conditional write for [`Self::propose_writes`], unless the record forbids it and it has no name.
@@ -112,18 +112,18 @@ impl Cas {
         blob: BlobId,
         write: Write,
         is_stopping: bool,
-    ) -> Result<Result<(), WriteFault>, StoreFault> {
+    ) -> Result<Result<(), WriteError>, StoreError> {
         let request = write.condition.as_ref().and_then(|condition| condition.request(&write.change));
         if request.is_none()
-            && let Err(fault) = new_content(&write, &cx.records.record(cx.records.key(blob))?)
+            && let Err(error) = new_content(&write, &cx.records.record(cx.records.key(blob))?)
         {
-            return Ok(Err(fault));
+            return Ok(Err(error));
         }
         if self.queued.len() + self.sent.len() + self.decided.len() >= MAX_WAITING {
-            return Ok(Err(WriteFault::Busy));
+            return Ok(Err(WriteError::Busy));
         }
         if is_stopping {
-            return Ok(Err(WriteFault::NoMajority));
+            return Ok(Err(WriteError::NoMajority));
         }
         self.queued.push_back(Writer {
             call,
@@ -138,21 +138,21 @@ impl Cas {
     }
 
     /// Sends the writes whose turn has come, and answers the clients that cannot wait any longer.
-    pub(crate) fn propose_writes(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreFault> {
+    pub(crate) fn propose_writes(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         let history = cx.history_origin().filter(|_| !cx.history.is_joining() && !cx.history.is_silent());
         let is_hopeless = history.is_some() && !sees_majority(cx);
         let mut busy: BTreeSet<BlobId> = self.sent.values().filter(|(_, sent)| sent.version.is_some()).map(|(_, sent)| sent.blob).collect();
         for _ in 0..self.queued.len() {
             let Some(writer) = self.queued.pop_front() else { break };
             if is_hopeless || writer.until <= cx.now.instant {
-                cx.output(writer.fail(WriteFault::NoMajority));
+                cx.output(writer.fail(WriteError::NoMajority));
             } else if let Some(history) = history.filter(|_| !busy.contains(&writer.blob)) {
-                match self.propose(cx, history, &writer).inspect_err(|fault| cx.output(writer.fail(WriteFault::Store(fault.clone()))))? {
+                match self.propose(cx, history, &writer).inspect_err(|error| cx.output(writer.fail(WriteError::Store(error.clone()))))? {
                     Ok((id, sent)) => {
                         busy.extend(sent.version.is_some().then_some(sent.blob));
                         self.sent.insert(id, (Writer { is_saving: true, ..writer }, sent));
                     }
-                    Err(fault) => cx.effects.push(Effect::Refuse(writer.call, cx.records.key(writer.blob), fault)),
+                    Err(error) => cx.effects.push(Effect::Refuse(writer.call, cx.records.key(writer.blob), error)),
                 }
             } else {
                 self.queued.push_back(writer);
@@ -167,46 +167,46 @@ impl Cas {
         cx: &mut Context<'_, impl Store>,
         history: NodeId,
         writer: &Writer,
-    ) -> Result<Result<(MessageId, ConditionalWrite), WriteFault>, StoreFault> {
+    ) -> Result<Result<(MessageId, ConditionalWrite), WriteError>, StoreError> {
         let Writer { blob, request, .. } = *writer;
         let key = cx.records.key(blob);
         let before = cx.records.record(key)?;
         let is_refused = request.is_some() && new_content(&writer.write, &before).is_err();
         let version = match new_version(cx.records, cx.clock, cx.now, key, &writer.write, &before, history)? {
-            Err(fault) if !is_refused => return Ok(Err(fault)),
+            Err(error) if !is_refused => return Ok(Err(error)),
             version => version.ok(),
         };
         if version.as_ref().is_some_and(|version| !is_within_reach(cx.now, cx.members.me().owner(), version.stamp)) {
-            return Ok(Err(WriteFault::StampsExhausted));
+            return Ok(Err(WriteError::StampsExhausted));
         }
         // The refusal of an informed node was right at one moment of the request, whatever is written after it.
         let seen = if is_refused && writer.is_informed { Stamp::END } else { before.join().entry(history) };
         let mut write = ConditionalWrite { history, blob, request, seen, version, replaces: before.winning_hash().is_some(), seal: None };
         if write.decide(self.decision(cx, Subject { history, blob, request: None })?).is_none() {
             // The last success is not in the record, because its stamp lies too far ahead.
-            return Ok(Err(WriteFault::StampsExhausted));
+            return Ok(Err(WriteError::StampsExhausted));
         }
         if let Some(credentials) = cx.credentials {
             write.sign(cx.members.me().clone(), credentials);
         }
         let body = write.body();
         if body.bytes().len() > MAX_BODY {
-            return Ok(Err(WriteFault::HistoryTooLong));
+            return Ok(Err(WriteError::HistoryTooLong));
         }
-        Ok(cx.append(body).map(|id| (id, write)).ok_or(WriteFault::Busy))
+        Ok(cx.append(body).map(|id| (id, write)).ok_or(WriteError::Busy))
     }
 
     /// Answers the clients whose decisions are on the disk now.
-    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, token: Token) -> Result<(), StoreFault> {
+    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, token: Token) -> Result<(), StoreError> {
         self.unsaved.retain(|_, (_, carrier)| *carrier > token);
         while let Some((_, writer, origin, decision)) = self.decided.pop_front_if(|(carrier, ..)| *carrier <= token) {
             let key = cx.records.key(writer.blob);
-            let record = cx.records.store().record(key).inspect_err(|_| cx.output(writer.fail(WriteFault::Undecided)))?.unwrap_or_default();
+            let record = cx.records.store().record(key).inspect_err(|_| cx.output(writer.fail(WriteError::Undecided)))?.unwrap_or_default();
             match decision {
                 None => self.queued.push_front(Writer { is_informed: true, is_saving: false, ..writer }),
                 Some(Decision::Refused) => {
-                    let fault = new_content(&writer.write, &record).err();
-                    cx.output(writer.fail(fault.unwrap_or(WriteFault::Unexpected(record.winning_hash()))));
+                    let error = new_content(&writer.write, &record).err();
+                    cx.output(writer.fail(error.unwrap_or(WriteError::Unexpected(record.winning_hash()))));
                 }
                 Some(Decision::Written { stamp, replaced }) => {
                     let version = VersionId { stamp, origin };

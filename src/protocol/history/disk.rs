@@ -16,7 +16,7 @@ use crate::history::chain::Link;
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Message, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
 
@@ -171,27 +171,27 @@ pub struct Remembered {
 /// The durable history of a node, as of the last commit.
 pub trait HistoryStore {
     /// Everything but the delivered messages. Read once at a start, and after [`HistoryChange::Join`].
-    fn remembered(&self) -> Result<Remembered, StoreFault>;
+    fn remembered(&self) -> Result<Remembered, StoreError>;
 
     /// At most `limit` decided slots, from slot `from` on.
-    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault>;
+    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError>;
 
     /// The link of a decided slot.
-    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault>;
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreError>;
 
     /// The ballot of a decided slot, if its batch is the one that this node accepted last for it.
-    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault>;
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreError>;
 
     /// At most `limit` places, from index `from` on.
-    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault>;
+    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreError>;
 
     /// The place of a delivered message.
-    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreFault>;
+    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreError>;
 
     /// A message that is delivered, decided or stored undelivered.
-    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreFault>;
+    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreError>;
 
     /// The index of the first delivered message of a later slot than `slot`. If there is none, the index that the next
     /// delivered message gets.
-    fn first_index_after(&self, slot: u64) -> Result<u64, StoreFault>;
+    fn first_index_after(&self, slot: u64) -> Result<u64, StoreError>;
 }

@@ -9,7 +9,7 @@ use crate::history::disk::{Founding, HistoryChange, HistoryStore, Owner, Place, 
 use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Message, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 
 /// The tables of one history.
@@ -147,7 +147,7 @@ impl MemoryHistory {
 }
 
 impl HistoryStore for MemoryHistory {
-    fn remembered(&self) -> Result<Remembered, StoreFault> {
+    fn remembered(&self) -> Result<Remembered, StoreError> {
         let tables = self.current();
         let of = |channel: Channel| tables.last.iter().filter(move |((of, _), _)| *of == channel).map(|((_, node), last)| (*node, *last));
         let last = of(Channel::Causal)
@@ -171,33 +171,33 @@ impl HistoryStore for MemoryHistory {
         })
     }
 
-    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault> {
+    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError> {
         Ok(self.current().slots.range(from..).take(limit).map(|(slot, (batch, _))| (*slot, batch.clone())).collect())
     }
 
-    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault> {
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreError> {
         Ok(self.current().links.get(&slot).map(|(link, _)| *link))
     }
 
-    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault> {
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreError> {
         Ok(self.current().links.get(&slot).and_then(|(_, ballot)| *ballot))
     }
 
-    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault> {
+    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreError> {
         Ok(self.current().places.range(from..).take(limit).map(|(_, place)| *place).collect())
     }
 
-    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreFault> {
+    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreError> {
         let tables = self.current();
         Ok(tables.indexes.get(&id).and_then(|index| tables.places.get(index)).copied())
     }
 
-    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreFault> {
+    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreError> {
         let tables = self.current();
         Ok(tables.messages.get(&id).or_else(|| tables.kept.get(&id)).cloned())
     }
 
-    fn first_index_after(&self, slot: u64) -> Result<u64, StoreFault> {
+    fn first_index_after(&self, slot: u64) -> Result<u64, StoreError> {
         let places = &self.current().places;
         let first = places.values().find(|place| place.order.is_some_and(|order| order.slot > slot));
         Ok(first.map_or(places.len() as u64 + 1, |place| place.index))

@@ -14,7 +14,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::model::horizon::{BeyondHorizon, Horizon};
-use crate::model::ids::{BadName, NodeId, text_serde};
+use crate::model::ids::{NameError, NodeId, text_serde};
 use crate::model::stamp::Stamp;
 use crate::model::time::WallTime;
 use crate::model::version::MAX_TEXT;
@@ -66,10 +66,10 @@ impl fmt::Display for MessageId {
 }
 
 impl FromStr for MessageId {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
-        let bad = || BadName::new(text, "a message, written c<sequence>.<node id> or o<sequence>.<node id>");
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let bad = || NameError::new(text, "a message, written c<sequence>.<node id> or o<sequence>.<node id>");
         let (head, origin) = text.split_once('.').ok_or_else(bad)?;
         let (channel, digits) = match head.strip_prefix('c') {
             Some(digits) => (Channel::Causal, digits),
@@ -161,7 +161,7 @@ impl Body {
 
 /// Why a node refuses a message or a call from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadMessage {
+pub enum MessageError {
     /// The body is larger than [`MAX_BODY`].
     #[error("the body of a message is larger than {MAX_BODY} bytes")]
     BodyTooLarge,
@@ -171,7 +171,7 @@ pub enum BadMessage {
     /// The frontier names the message itself or a later one of its origin, an ordered message of another origin, or
     /// more than [`MAX_FRONTIER`] messages.
     #[error("the frontier of a message names messages that cannot come before it")]
-    BadFrontier,
+    InvalidFrontier,
     /// Sequence numbers begin at 1.
     #[error("a message has no sequence number")]
     NoSequence,
@@ -209,23 +209,23 @@ impl Message {
     }
 
     /// Checks a message that came from outside.
-    pub fn validate(&self, horizon: Horizon) -> Result<(), BadMessage> {
+    pub fn validate(&self, horizon: Horizon) -> Result<(), MessageError> {
         if self.body.bytes().len() > MAX_BODY {
-            return Err(BadMessage::BodyTooLarge);
+            return Err(MessageError::BodyTooLarge);
         }
         if self.media_type.len() > MAX_TEXT {
-            return Err(BadMessage::MediaTypeTooLong);
+            return Err(MessageError::MediaTypeTooLong);
         }
         if self.id.sequence == 0 {
-            return Err(BadMessage::NoSequence);
+            return Err(MessageError::NoSequence);
         }
         if self.sent >= Stamp::END.wall() {
-            return Err(BadMessage::SentBeyondEnd);
+            return Err(MessageError::SentBeyondEnd);
         }
         horizon.counts([self.id.sequence, self.frontier.slot])?;
         horizon.counts(self.frontier.newest.iter().map(|id| id.sequence))?;
         if matches!(&self.body, Body::Base64(bytes) if std::str::from_utf8(bytes).is_ok()) {
-            return Err(BadMessage::NotCanonical);
+            return Err(MessageError::NotCanonical);
         }
         let earlier = |named: &MessageId| {
             let own = named.origin == self.id.origin && named.channel == self.id.channel;
@@ -235,7 +235,7 @@ impl Message {
         if self.frontier.newest.len() <= MAX_FRONTIER && self.frontier.newest.iter().all(earlier) {
             Ok(())
         } else {
-            Err(BadMessage::BadFrontier)
+            Err(MessageError::InvalidFrontier)
         }
     }
 
@@ -313,7 +313,7 @@ pub(crate) mod tests {
             assert_eq!((read.validate(horizon()), read.body.bytes()), (Ok(()), &bytes[..]), "{json}");
         }
         let disguised = Message { body: Body::Base64(b"hello".to_vec()), ..message(1, Channel::Ordered, 1, &[]) };
-        assert_eq!(disguised.validate(horizon()), Err(BadMessage::NotCanonical));
+        assert_eq!(disguised.validate(horizon()), Err(MessageError::NotCanonical));
     }
 
     #[test]
@@ -331,11 +331,11 @@ pub(crate) mod tests {
     #[test]
     fn what_cannot_come_before_a_message_is_refused() {
         let later = message(1, Channel::Causal, 3, &[]).id;
-        assert_eq!(message(1, Channel::Causal, 3, &[later]).validate(horizon()), Err(BadMessage::BadFrontier));
+        assert_eq!(message(1, Channel::Causal, 3, &[later]).validate(horizon()), Err(MessageError::InvalidFrontier));
         assert_eq!(message(2, Channel::Causal, 3, &[later]).validate(horizon()), Ok(()));
         let ordered = message(1, Channel::Ordered, 3, &[]).id;
-        assert_eq!(message(2, Channel::Causal, 3, &[ordered]).validate(horizon()), Err(BadMessage::BadFrontier));
+        assert_eq!(message(2, Channel::Causal, 3, &[ordered]).validate(horizon()), Err(MessageError::InvalidFrontier));
         let large = Message { body: Body::of(vec![b'a'; MAX_BODY + 1]), ..message(1, Channel::Causal, 1, &[]) };
-        assert_eq!(large.validate(horizon()), Err(BadMessage::BodyTooLarge));
+        assert_eq!(large.validate(horizon()), Err(MessageError::BodyTooLarge));
     }
 }

@@ -52,7 +52,7 @@ use crate::history::sending::Sending;
 use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall, Holdings};
 use crate::history::transaction::Transaction;
 use crate::model::calls::PeerCall;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::first_eight;
 use crate::model::time::{Instant, Now};
@@ -225,7 +225,7 @@ pub struct Replica {
 
 impl Replica {
     /// A node with what its disk remembers. It adds no voter when `seats` nodes vote.
-    pub fn new(me: NodeId, seats: usize, store: &dyn HistoryStore, now: Instant) -> Result<Self, StoreFault> {
+    pub fn new(me: NodeId, seats: usize, store: &dyn HistoryStore, now: Instant) -> Result<Self, StoreError> {
         let remembered = store.remembered()?;
         let mut decided = VecDeque::new();
         while let Some((slot, batch)) = store.slots(remembered.slot + 1 + decided.len() as u64, 1)?.pop() {
@@ -425,13 +425,13 @@ impl Replica {
     }
 
     /// The `count` oldest persists that were not reported yet are durable.
-    pub fn on_persisted(&mut self, world: &mut World<'_>, count: usize, out: &mut Vec<Effect>) -> Result<(), StoreFault> {
+    pub fn on_persisted(&mut self, world: &mut World<'_>, count: usize, out: &mut Vec<Effect>) -> Result<(), StoreError> {
         (0..count).try_for_each(|_| self.on_one_persisted(world, out))?;
         self.advance(world, out);
         Ok(())
     }
 
-    fn on_one_persisted(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) -> Result<(), StoreFault> {
+    fn on_one_persisted(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) -> Result<(), StoreError> {
         match self.disk.pop_front() {
             Some(Then::Causal(delivered)) => {
                 self.with_causal(world, out, |causal, _, out| causal.on_persisted(out));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::history::disk::{HistoryStore, Place};
 use crate::history::message::{Channel, MessageId};
 use crate::history::talk::{MAX_PIECES, PAGE_BUDGET, Piece, Update, UpdateMe};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
@@ -81,7 +81,7 @@ impl PageBuilder<'_> {
     }
 
     /// Adds the slots up to that one. Returns `false` if the page was full before.
-    fn add_slots(&mut self, to: u64) -> Result<bool, StoreFault> {
+    fn add_slots(&mut self, to: u64) -> Result<bool, StoreError> {
         while self.slot < to {
             if self.is_full() {
                 return Ok(false);
@@ -95,7 +95,7 @@ impl PageBuilder<'_> {
     }
 
     /// Adds what is at a place, if the asking node lacks it. Returns `false` if the page was full before.
-    fn add(&mut self, place: &Place, request: &UpdateMe) -> Result<bool, StoreFault> {
+    fn add(&mut self, place: &Place, request: &UpdateMe) -> Result<bool, StoreError> {
         if let Some(order) = place.order {
             return if order.slot > self.slot { self.add_slots(order.slot) } else { Ok(true) };
         }
@@ -118,7 +118,7 @@ impl PageBuilder<'_> {
 }
 
 /// The index of the first thing that the asking node lacks.
-fn first_index(request: &UpdateMe, store: &dyn HistoryStore) -> Result<u64, StoreFault> {
+fn first_index(request: &UpdateMe, store: &dyn HistoryStore) -> Result<u64, StoreError> {
     let mut first = store.first_index_after(request.slot)?;
     for (origin, last) in &request.origins {
         let id = MessageId { origin: *origin, channel: Channel::Causal, sequence: last.saturating_add(1) };
@@ -130,7 +130,7 @@ fn first_index(request: &UpdateMe, store: &dyn HistoryStore) -> Result<u64, Stor
 }
 
 /// The next page for that request.
-pub(super) fn page(request: &UpdateMe, store: &dyn HistoryStore) -> Result<Update, StoreFault> {
+pub(super) fn page(request: &UpdateMe, store: &dyn HistoryStore) -> Result<Update, StoreError> {
     let start = if request.from > 0 { request.from } else { first_index(request, store)? };
     let mut page = PageBuilder { store, pieces: vec![], bytes: 0, slot: request.slot };
     let mut index = start;

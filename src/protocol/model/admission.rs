@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::invitation::{BadInvitation, Entrance, FORMAT, Invitation, MAX_ENTRANCES};
+pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
 pub use self::papers::{Credentials, Enrolment, OwnerKey, Papers};
 pub use self::proof::{Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
 use crate::model::ids::{NodeId, PublicKey};

@@ -3,4 +3,4 @@
 /// The store failed. The core stops; the shell opens the store anew and builds a new core.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the store failed: {0}")]
-pub struct StoreFault(pub String);
+pub struct StoreError(pub String);

@@ -16,7 +16,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::model::ids::{BadName, BlobId, NodeId, text_serde};
+use crate::model::ids::{BlobId, NameError, NodeId, text_serde};
 use crate::model::signing::{SecretKey, Signature};
 use crate::model::time::WallTime;
 
@@ -193,12 +193,12 @@ impl fmt::Display for Rights {
 }
 
 impl FromStr for Rights {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
+    fn from_str(text: &str) -> Result<Self, NameError> {
         text.split(',').try_fold(Self(0), |rights, name| {
             let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
-            right.map(|right| Self(rights.0 | right as u8)).ok_or_else(|| BadName::new(name, "a right: read, write, delete or admin"))
+            right.map(|right| Self(rights.0 | right as u8)).ok_or_else(|| NameError::new(name, "a right: read, write, delete or admin"))
         })
     }
 }
@@ -210,11 +210,11 @@ impl fmt::Display for GrantId {
 }
 
 impl FromStr for GrantId {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
+    fn from_str(text: &str) -> Result<Self, NameError> {
         let id = u64::from_str_radix(text, 16).ok().map(Self).filter(|id| id.to_string() == text);
-        id.ok_or_else(|| BadName::new(text, "the id of a token: 16 lower-case hexadecimal digits"))
+        id.ok_or_else(|| NameError::new(text, "the id of a token: 16 lower-case hexadecimal digits"))
     }
 }
 

@@ -11,12 +11,12 @@ use uuid::Uuid;
 /// A name in the wrong format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{found:?} is not {expected}")]
-pub struct BadName {
+pub struct NameError {
     found: String,
     expected: &'static str,
 }
 
-impl BadName {
+impl NameError {
     /// Keeps at most the first 80 characters of `found`, because names come from strangers.
     pub(crate) fn new(found: &str, expected: &'static str) -> Self {
         Self { found: found.chars().take(80).collect(), expected }
@@ -51,13 +51,13 @@ macro_rules! guid {
         }
 
         impl FromStr for $name {
-            type Err = BadName;
+            type Err = NameError;
 
-            fn from_str(text: &str) -> Result<Self, BadName> {
+            fn from_str(text: &str) -> Result<Self, NameError> {
                 // The parser also accepts braces, URNs and text without hyphens, which are of other lengths. Capitals are
                 // read (RFC 9562 section 4) but never written.
                 let uuid = Uuid::try_parse(text).ok().filter(|_| text.len() == 36);
-                uuid.map(Self).ok_or_else(|| BadName::new(text, GUID))
+                uuid.map(Self).ok_or_else(|| NameError::new(text, GUID))
             }
         }
 
@@ -107,11 +107,11 @@ macro_rules! digest {
         }
 
         impl FromStr for $name {
-            type Err = BadName;
+            type Err = NameError;
 
-            fn from_str(text: &str) -> Result<Self, BadName> {
+            fn from_str(text: &str) -> Result<Self, NameError> {
                 let hash = blake3::Hash::from_hex(text).ok().filter(|_| is_lower_hex(text));
-                hash.map(|hash| Self(*hash.as_bytes())).ok_or_else(|| BadName::new(text, $expected))
+                hash.map(|hash| Self(*hash.as_bytes())).ok_or_else(|| NameError::new(text, $expected))
             }
         }
 

@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::ids::{BadName, NodeId, text_serde};
+use crate::model::ids::{NameError, NodeId, text_serde};
 use crate::model::rendezvous::Site;
 
 /// Longest name of a zone, in bytes.
@@ -43,10 +43,10 @@ impl fmt::Display for CopyCount {
 }
 
 impl FromStr for CopyCount {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
-        let bad = |_| BadName::new(text, "a number of copies from 1 to 255, or all");
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let bad = |_| NameError::new(text, "a number of copies from 1 to 255, or all");
         if text == "all" { Ok(Self::All) } else { text.parse().map(Self::Of).map_err(bad) }
     }
 }
@@ -145,7 +145,7 @@ pub enum LayoutChange {
 
 /// Why the layout was not changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LayoutFault {
+pub enum LayoutError {
     /// Only the founder's nodes change the settings.
     Guest,
     /// No node can be drained while every node keeps everything.

@@ -82,26 +82,26 @@ pub struct Suspicion {
 
 /// Why a node rejects a claim about a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadMember {
+pub enum MemberError {
     /// The id must be made from the key.
     #[error("the id of a member is not made from its public key")]
     KeyMismatch,
     /// The address must be an `http://` or `https://` base URL without a path, of at most [`MAX_ADDRESS`] bytes.
     #[error("the address of a member is not a base URL such as http://127.0.0.1:7701")]
-    BadAddress,
+    InvalidAddress,
     /// An incarnation that no node can have reached.
     #[error("the incarnation of a member is impossible: {0}")]
-    BadIncarnation(#[from] BeyondHorizon),
+    InvalidIncarnation(#[from] BeyondHorizon),
 }
 
 impl Member {
     /// Checks the rules for every claim from outside.
-    pub fn validate(&self, horizon: Horizon) -> Result<(), BadMember> {
+    pub fn validate(&self, horizon: Horizon) -> Result<(), MemberError> {
         if NodeId::from_public_key(&self.key.0) != self.id {
-            return Err(BadMember::KeyMismatch);
+            return Err(MemberError::KeyMismatch);
         }
         horizon.counts([self.incarnation])?;
-        if is_base_url(&self.address) { Ok(()) } else { Err(BadMember::BadAddress) }
+        if is_base_url(&self.address) { Ok(()) } else { Err(MemberError::InvalidAddress) }
     }
 
     /// What people see of its state: the name of the state, or `expelled`.

@@ -46,7 +46,7 @@ pub struct Object {
 
 /// Why an object cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadObject {
+pub enum ObjectError {
     /// See [`is_bucket_name`].
     #[error("the name of a bucket needs 3 to 63 small letters, digits, hyphens and dots, and must look like a host name")]
     Bucket,
@@ -83,19 +83,19 @@ impl Object {
     }
 
     /// Checks its names and headers.
-    pub fn validate(&self) -> Result<(), BadObject> {
+    pub fn validate(&self) -> Result<(), ObjectError> {
         if !is_bucket_name(&self.bucket) {
-            return Err(BadObject::Bucket);
+            return Err(ObjectError::Bucket);
         }
         let has_control = |text: &str, but: &[u8]| text.bytes().any(|byte| byte.is_ascii_control() && !but.contains(&byte));
         if self.key.len() > MAX_KEY || has_control(&self.key, b"\t\n\r") || self.key.split('/').any(|part| matches!(part, "." | "..")) {
-            return Err(BadObject::Key);
+            return Err(ObjectError::Key);
         }
         if [&self.headers, &self.facts].into_iter().any(|map| texts(map).map(String::len).sum::<usize>() > MAX_HEADERS) {
-            return Err(BadObject::HeadersTooLarge);
+            return Err(ObjectError::HeadersTooLarge);
         }
         let is_plain = texts(&self.headers).chain(texts(&self.facts)).all(|text| !has_control(text, b"\t"));
-        if is_plain && self.headers.keys().all(|name| is_kept_header(name)) { Ok(()) } else { Err(BadObject::Header) }
+        if is_plain && self.headers.keys().all(|name| is_kept_header(name)) { Ok(()) } else { Err(ObjectError::Header) }
     }
 
     /// All its texts, in a fixed order.
@@ -125,12 +125,12 @@ impl BlobId {
 
 impl Content {
     /// Checks that a version of that blob may have this content.
-    pub fn fits(&self, blob: BlobId) -> Result<(), BadObject> {
+    pub fn fits(&self, blob: BlobId) -> Result<(), ObjectError> {
         let Some(payload) = self.payload() else { return Ok(()) };
         match (&payload.object, blob.owner()) {
             (None, _) if !blob.is_of_key() => Ok(()),
             (Some(object), Some(owner)) if blob == BlobId::of_key(owner, &object.bucket, &object.key) => object.validate(),
-            _ => Err(BadObject::Misplaced),
+            _ => Err(ObjectError::Misplaced),
         }
     }
 }
@@ -152,26 +152,26 @@ mod tests {
         assert_eq!(content(Object::new("assets", "a")).fits(blob), Ok(()));
         assert_eq!(Content::Tombstone.fits(blob), Ok(()));
         for other in [payload(1), content(Object::new("assets", "b")), content(Object::new("asset", "sa"))] {
-            assert_eq!(other.fits(blob), Err(BadObject::Misplaced));
+            assert_eq!(other.fits(blob), Err(ObjectError::Misplaced));
         }
-        assert_eq!(content(Object::new("assets", "a")).fits(random), Err(BadObject::Misplaced));
+        assert_eq!(content(Object::new("assets", "a")).fits(random), Err(ObjectError::Misplaced));
     }
 
     #[test]
     fn names_keys_and_headers_have_rules() {
         for name in ["ab", "Abc", "a_b", "a..b", "a.-b", "abc-", "10.0.0.1", "xn--a", &"a".repeat(64)] {
-            assert_eq!(Object::new(name, "a").validate(), Err(BadObject::Bucket), "{name}");
+            assert_eq!(Object::new(name, "a").validate(), Err(ObjectError::Bucket), "{name}");
         }
         for key in ["x/../y", ".", "a\0", &"a".repeat(MAX_KEY + 1)] {
-            assert_eq!(Object::new("a.b-c", key).validate(), Err(BadObject::Key), "{key}");
+            assert_eq!(Object::new("a.b-c", key).validate(), Err(ObjectError::Key), "{key}");
         }
         for key in ["a//b", "/a", "folder/", "Icon\r", "..a"] {
             assert_eq!(Object::new("a.b-c", key).validate(), Ok(()), "{key}");
         }
         let with = |name: &str, value: &str| Object { headers: [(name.into(), value.into())].into(), ..Object::new("abc", "a") }.validate();
         assert_eq!(with("x-amz-meta-a", "ü"), Ok(()));
-        assert_eq!(with("set-cookie", "a=b"), Err(BadObject::Header));
-        assert_eq!(with("expires", "a\nb"), Err(BadObject::Header));
-        assert_eq!(with("expires", &"a".repeat(MAX_HEADERS)), Err(BadObject::HeadersTooLarge));
+        assert_eq!(with("set-cookie", "a=b"), Err(ObjectError::Header));
+        assert_eq!(with("expires", "a\nb"), Err(ObjectError::Header));
+        assert_eq!(with("expires", &"a".repeat(MAX_HEADERS)), Err(ObjectError::HeadersTooLarge));
     }
 }

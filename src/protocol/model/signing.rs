@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 
-use crate::model::ids::{BadName, PublicKey, text_serde};
+use crate::model::ids::{NameError, PublicKey, text_serde};
 
 /// A key that signs. `Debug` shows only its public half.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,11 +77,11 @@ impl fmt::Display for Signature {
 }
 
 impl FromStr for Signature {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
+    fn from_str(text: &str) -> Result<Self, NameError> {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or_else(|| BadName::new(text, "a signature of 64 bytes in base64url"))
+        bytes.map(Self).ok_or_else(|| NameError::new(text, "a signature of 64 bytes in base64url"))
     }
 }
 

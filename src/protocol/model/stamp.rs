@@ -12,7 +12,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::model::ids::{BadName, is_lower_hex, text_serde};
+use crate::model::ids::{NameError, is_lower_hex, text_serde};
 use crate::model::time::WallTime;
 
 /// How far ahead of the local clock a stamp may lie and still advance the node's hybrid clock. Synchronised clocks
@@ -51,12 +51,12 @@ impl fmt::Display for Stamp {
 }
 
 impl FromStr for Stamp {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
+    fn from_str(text: &str) -> Result<Self, NameError> {
         let digits = Some(text).filter(|text| text.len() == 16 && is_lower_hex(text));
         let bits = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        bits.map(Self).ok_or_else(|| BadName::new(text, "a stamp of 16 lower-case hexadecimal digits"))
+        bits.map(Self).ok_or_else(|| NameError::new(text, "a stamp of 16 lower-case hexadecimal digits"))
     }
 }
 

@@ -12,7 +12,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::model::ids::{BadName, text_serde};
+use crate::model::ids::{NameError, text_serde};
 use crate::model::item::Item;
 use crate::model::sketch::{MAX_CELLS, Sketch, SketchHasher};
 use crate::planted::{Bug, is_planted};
@@ -54,10 +54,10 @@ impl fmt::Display for Root {
 }
 
 impl FromStr for Root {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
-        let bad = || BadName::new(text, "a root, written <32 hexadecimal digits>.<count>");
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let bad = || NameError::new(text, "a root, written <32 hexadecimal digits>.<count>");
         let (sum, count) = text.split_once('.').filter(|(sum, _)| sum.len() == 32).ok_or_else(bad)?;
         Ok(Self { sum: u128::from_str_radix(sum, 16).map_err(|_| bad())?, count: count.parse().map_err(|_| bad())? })
     }

@@ -7,8 +7,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::model::horizon::Horizon;
-use crate::model::ids::{BadName, ContentHash, NodeId, Sha256Digest, text_serde};
-use crate::model::object::{BadObject, Object};
+use crate::model::ids::{ContentHash, NameError, NodeId, Sha256Digest, text_serde};
+use crate::model::object::{Object, ObjectError};
 use crate::model::stamp::Stamp;
 use crate::model::vector_clock::VectorClock;
 
@@ -39,10 +39,10 @@ impl fmt::Display for VersionId {
 }
 
 impl FromStr for VersionId {
-    type Err = BadName;
+    type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Self, BadName> {
-        let bad = || BadName::new(text, "a version, written <stamp in 16 hexadecimal digits>.<node id>");
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let bad = || NameError::new(text, "a version, written <stamp in 16 hexadecimal digits>.<node id>");
         let (stamp, origin) = text.split_once('.').ok_or_else(bad)?;
         Ok(Self { stamp: stamp.parse().map_err(|_| bad())?, origin: origin.parse().map_err(|_| bad())? })
     }
@@ -135,7 +135,7 @@ pub enum Malformed {
     ControlCharacter,
     /// Its bucket, key or headers break a rule.
     #[error(transparent)]
-    Object(#[from] BadObject),
+    Object(#[from] ObjectError),
     /// A record without versions says nothing.
     #[error("a record has no version")]
     NoVersion,

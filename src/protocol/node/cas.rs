@@ -2,7 +2,7 @@
 
 use crate::cas::{Cas, Context, Effect};
 use crate::io::Outbox;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::member::MemberState;
 use crate::model::time::Now;
 use crate::node::sync::Via;
@@ -15,8 +15,8 @@ impl<S: Store> Node<S> {
         &mut self,
         now: Now,
         out: &mut Outbox,
-        step: impl FnOnce(&mut Cas, &mut Context<'_, S>) -> Result<T, StoreFault>,
-    ) -> Result<T, StoreFault> {
+        step: impl FnOnce(&mut Cas, &mut Context<'_, S>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let Self { cas, membership: members, credentials, records, clock, history, rng, .. } = self;
         let mut cx = Context { now, members, credentials: credentials.as_ref(), records, clock, history, rng, effects: Vec::new() };
         let mut result = step(cas, &mut cx);
@@ -32,7 +32,7 @@ impl<S: Store> Node<S> {
                     self.counters.writes += 1;
                     self.acknowledge(now, call, written, Copying { wanted: if self.copies.is_full() { 1 } else { copies }, timeout }, out);
                 }
-                Effect::Refuse(call, key, fault) => self.refuse_write(call, Some(key), fault, out),
+                Effect::Refuse(call, key, error) => self.refuse_write(call, Some(key), error, out),
                 Effect::Output(output) => out.push(output),
             }
         }
@@ -40,7 +40,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Does what has become due for conditional writes.
-    pub(super) fn propose_writes(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn propose_writes(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         self.cas.end_waits(now.instant, out);
         if !self.cas.has_queued() {
             return Ok(());

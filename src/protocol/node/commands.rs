@@ -1,10 +1,10 @@
 //! Commands of clients.
 
-use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteFault, Written};
+use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteError, Written};
 use crate::model::admission::NotAdmitted;
 use crate::model::calls::{ClientCall, Token};
 use crate::model::condition::Change;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;
 use crate::model::record::{MAX_BYTES, Record, record_size};
@@ -14,19 +14,19 @@ use crate::store::Store;
 use crate::sync::write::new_version;
 
 impl<S: Store> Node<S> {
-    pub(super) fn on_command(&mut self, now: Now, call: ClientCall, command: Command, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn on_command(&mut self, now: Now, call: ClientCall, command: Command, out: &mut Outbox) -> Result<(), StoreError> {
         match command {
             Command::Write(mut write) => {
                 if let Change::Put(payload) = &write.change
                     && let Some(why) = self.lack_of_place(payload.size)
                 {
-                    out.push(Output::Reply(call, Reply::Write(Err(WriteFault::NoPlace(why)))));
+                    out.push(Output::Reply(call, Reply::Write(Err(WriteError::NoPlace(why)))));
                     return Ok(());
                 }
                 write.copies = write.copies.min(self.placement.copies().unwrap_or(usize::MAX));
                 let key = write.blob.map(|blob| self.records.key(blob));
-                if let Err(fault) = self.on_write(now, call, write, out)? {
-                    self.refuse_write(call, key, fault, out);
+                if let Err(error) = self.on_write(now, call, write, out)? {
+                    self.refuse_write(call, key, error, out);
                 }
             }
             Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
@@ -53,13 +53,13 @@ impl<S: Store> Node<S> {
 
     /// Makes a new version and asks for it to be persisted; the client gets its reply when the version is durable. The
     /// inner error is for the client.
-    fn on_write(&mut self, now: Now, call: ClientCall, write: Write, out: &mut Outbox) -> Result<Result<(), WriteFault>, StoreFault> {
+    fn on_write(&mut self, now: Now, call: ClientCall, write: Write, out: &mut Outbox) -> Result<Result<(), WriteError>, StoreError> {
         if self.records.room() == 0 || write.copies > 1 && self.copies.is_full() {
-            return Ok(Err(WriteFault::Busy));
+            return Ok(Err(WriteError::Busy));
         }
         let blob = write.blob.unwrap_or_else(|| self.new_blob_id());
         if !self.may_write(blob) {
-            return Ok(Err(WriteFault::OtherOwner));
+            return Ok(Err(WriteError::OtherOwner));
         }
         // No other node can write a new GUID, so this one can judge its condition alone.
         if write.condition.is_some() && write.blob.is_some() {
@@ -71,7 +71,7 @@ impl<S: Store> Node<S> {
         let me = self.id();
         let mut version = match new_version(&self.records, &mut self.clock, now, key, &write, &before, me)? {
             Ok(version) => version,
-            Err(fault) => return Ok(Err(fault)),
+            Err(error) => return Ok(Err(error)),
         };
         if let Some(credentials) = &self.credentials {
             credentials.sign_version(blob, &mut version);
@@ -82,7 +82,7 @@ impl<S: Store> Node<S> {
         let changed = record.insert(version);
         debug_assert!(changed && record.versions().len() == 1, "a write covers everything it has seen");
         if record_size(&record) > MAX_BYTES {
-            return Ok(Err(WriteFault::HistoryTooLong));
+            return Ok(Err(WriteError::HistoryTooLong));
         }
         self.counters.writes += 1;
         let write_after = Some((call, written, key, Copying { wanted: write.copies, timeout: write.timeout }));
@@ -92,8 +92,8 @@ impl<S: Store> Node<S> {
 
     /// Refuses a write. The refusal reveals the state of the record. If that state includes a change of this node's own
     /// that the disk does not have yet, the refusal waits for that persist.
-    pub(super) fn refuse_write(&mut self, call: ClientCall, key: Option<RecordKey>, fault: WriteFault, out: &mut Outbox) {
-        let reply = Reply::Write(Err(fault));
+    pub(super) fn refuse_write(&mut self, call: ClientCall, key: Option<RecordKey>, error: WriteError, out: &mut Outbox) {
+        let reply = Reply::Write(Err(error));
         let change = key.and_then(|key| self.records.own_change(key));
         match change.and_then(|token| self.after.get_mut(&token)) {
             Some(after) => after.replies.push((call, reply)),
@@ -133,7 +133,7 @@ impl<S: Store> Node<S> {
     }
 
     /// The status of this node. It can be read even after the core has ended.
-    pub fn status(&self, now: Now) -> Result<Status, StoreFault> {
+    pub fn status(&self, now: Now) -> Result<Status, StoreError> {
         Ok(Status {
             id: self.id(),
             cluster: self.cluster.clone(),

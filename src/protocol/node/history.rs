@@ -14,9 +14,9 @@ use crate::history::disk::{Founding, HistoryChange};
 use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{Asked, Effect, Replica, World};
 use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall};
-use crate::io::{AdoptFault, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayFault, Standing};
+use crate::io::{AdoptError, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayError, Standing};
 use crate::model::calls::{ClientCall, PeerCall, Token};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, Now};
 use crate::node::{After, Node, Purpose};
@@ -108,10 +108,10 @@ impl Telling {
 
     /// The core has ended. A client whose message is not durable gets an error; a client that waits for a delivery
     /// learns that the message is still pending.
-    pub(super) fn stop(&mut self, fault: &StoreFault, key_taken: bool, out: &mut Outbox) {
+    pub(super) fn stop(&mut self, error: &StoreError, key_taken: bool, out: &mut Outbox) {
         self.ends.clear();
         self.tell(out);
-        let lost = || if key_taken { SayFault::KeyTaken } else { SayFault::Store(fault.clone()) };
+        let lost = || if key_taken { SayError::KeyTaken } else { SayError::Store(error.clone()) };
         for (id, waiting) in std::mem::take(&mut self.waiting) {
             let result = if waiting.durable { Ok(Said { id, standing: Standing::Pending }) } else { Err(lost()) };
             out.push(Output::Reply(waiting.call, Reply::Say(result)));
@@ -120,9 +120,9 @@ impl Telling {
             out.push(Output::Reply(call, Reply::Say(Err(lost()))));
         }
         out.extend(self.retiring.take().map(|(call, _)| Output::Reply(call, Reply::Concluded)));
-        let fault = if key_taken { AdoptFault::KeyTaken } else { AdoptFault::Store(fault.clone()) };
+        let error = if key_taken { AdoptError::KeyTaken } else { AdoptError::Store(error.clone()) };
         let adopting = self.adopting.take();
-        out.extend(adopting.map(|call| Output::Reply(call, Reply::AdoptHistory(Err(fault)))));
+        out.extend(adopting.map(|call| Output::Reply(call, Reply::AdoptHistory(Err(error)))));
     }
 }
 
@@ -252,7 +252,7 @@ impl<S: Store> Node<S> {
 
     pub(super) fn on_say(&mut self, now: Now, call: ClientCall, say: Say, out: &mut Outbox) {
         if say.media_type == INTERNAL_MEDIA_TYPE {
-            return out.push(Output::Reply(call, Reply::Say(Err(SayFault::Reserved))));
+            return out.push(Output::Reply(call, Reply::Say(Err(SayError::Reserved))));
         }
         if self.history.is_joining() && self.telling.held.len() < MAX_HELD {
             self.telling.held.push_back((call, say));
@@ -267,7 +267,7 @@ impl<S: Store> Node<S> {
                 self.telling.urgent |= until.is_none() || !self.history.is_told(id);
                 self.telling.waiting.insert(id, WaitingClient { call, until, durable: false });
             }
-            Err(full) => out.push(Output::Reply(call, Reply::Say(Err(SayFault::Full(full))))),
+            Err(full) => out.push(Output::Reply(call, Reply::Say(Err(SayError::Full(full))))),
         }
     }
 
@@ -278,17 +278,17 @@ impl<S: Store> Node<S> {
     }
 
     pub(super) fn on_adopt(&mut self, now: Now, call: ClientCall, id: uuid::Uuid, out: &mut Outbox) {
-        let fault = if self.history.founding().is_some_and(|founding| founding.id == id) {
-            AdoptFault::Current
+        let error = if self.history.founding().is_some_and(|founding| founding.id == id) {
+            AdoptError::Current
         } else if self.history.has_left(id) {
-            AdoptFault::Left
+            AdoptError::Left
         } else if let Some(founding) = self.telling.apart.get(&id).map(|(founding, _)| *founding) {
             self.telling.adopting = Some(call);
             return self.with_history(now, out, |replica, _, out| replica.adopt(founding, out));
         } else {
-            AdoptFault::Unknown
+            AdoptError::Unknown
         };
-        out.push(Output::Reply(call, Reply::AdoptHistory(Err(fault))));
+        out.push(Output::Reply(call, Reply::AdoptHistory(Err(error))));
     }
 
     pub(super) fn on_history_call(
@@ -298,7 +298,7 @@ impl<S: Store> Node<S> {
         call: PeerCall,
         said: HistoryCall,
         out: &mut Outbox,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let said = if self.is_reader(from) {
             let is_its = |node| self.membership.owner_of(node) == self.membership.owner_of(from);
             self.history.call_of_reader(said.ask, is_its).map(|ask| HistoryCall { ask, ..said })
@@ -336,7 +336,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    pub(super) fn on_history_persisted(&mut self, now: Now, token: Token, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn on_history_persisted(&mut self, now: Now, token: Token, out: &mut Outbox) -> Result<(), StoreError> {
         // Persists become durable in order, even if the reports arrive in another order.
         while let Some((_, persists)) = self.telling.under_way.pop_front_if(|(earlier, _)| *earlier <= token) {
             self.with_history(now, out, |replica, world, out| replica.on_persisted(world, persists, out))?;
@@ -387,7 +387,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Persists everything that the current input changed in the history.
-    pub(super) fn write_history(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn write_history(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         let (persists, urgent) = (std::mem::take(&mut self.telling.persists), std::mem::take(&mut self.telling.urgent));
         if self.renounced.is_some() {
             // This core gives up its key, so its last changes are dropped and never reported. The next core begins with

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::history::conflict::Conflict;
-use crate::io::{CallFault, Event, Input, MemberView, Outbox, Output, Persist, Reply};
+use crate::io::{CallError, Event, Input, MemberView, Outbox, Output, Persist, Reply};
 use crate::membership::health::LATE;
 use crate::membership::probing::{Due, HELPERS, PROBE_TIMEOUT};
 use crate::membership::{Doubt, Heard, Membership, Merged, allowance};
 use crate::model::calls::{ClientCall, OwnCall, PeerCall, Target};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
 use crate::model::member::{Member, MemberState, Suspicion, is_base_url};
@@ -155,10 +155,10 @@ impl<S: Store> Node<S> {
         now: Now,
         address: &str,
         call: Option<ClientCall>,
-        result: Result<NodeId, CallFault>,
+        result: Result<NodeId, CallError>,
         out: &mut Outbox,
     ) {
-        let again = matches!(result, Err(CallFault::Unreachable | CallFault::Busy));
+        let again = matches!(result, Err(CallError::Unreachable | CallError::Busy));
         let mut changed = self.contacts.on_introduction_ended(address, !again, now.instant, &mut self.rng);
         if call.is_some() && again {
             changed |= self.contacts.introduce(address.to_owned(), now.instant, &mut self.rng);
@@ -168,13 +168,13 @@ impl<S: Store> Node<S> {
             self.persist(Persist { contacts, ..Persist::default() }, After::default(), out);
         }
         let Some(call) = call else {
-            if let Err(CallFault::Refused(why)) = result {
+            if let Err(CallError::Refused(why)) = result {
                 self.on_refused(address.to_owned(), why, out);
             }
             return;
         };
         let reply = result.and_then(|id| {
-            self.membership.member(id).cloned().ok_or_else(|| CallFault::Malformed("it is missing from its own list".into()))
+            self.membership.member(id).cloned().ok_or_else(|| CallError::Malformed("it is missing from its own list".into()))
         });
         out.push(Output::Reply(call, Reply::Introduce(reply)));
     }
@@ -185,7 +185,7 @@ impl<S: Store> Node<S> {
         out.push(Output::Event(Event::NotTaken(address, why)));
     }
 
-    pub(super) fn on_joined(&mut self, now: Now, call: OwnCall, result: Result<Introduction, CallFault>, out: &mut Outbox) {
+    pub(super) fn on_joined(&mut self, now: Now, call: OwnCall, result: Result<Introduction, CallError>, out: &mut Outbox) {
         let Some(Purpose::Join(address)) = self.calls.remove(&call) else { return };
         match result {
             Ok(Introduction { members, founder }) => {
@@ -197,7 +197,7 @@ impl<S: Store> Node<S> {
                 let valid = members.into_iter().filter(|member| member.validate(Horizon::at(now.wall)).is_ok());
                 self.take_members(now, Informant::Unknown, valid.collect(), out);
             }
-            Err(fault) => self.on_no_answer(now, Purpose::Join(address), fault, out),
+            Err(error) => self.on_no_answer(now, Purpose::Join(address), error, out),
         }
     }
 
@@ -440,11 +440,11 @@ impl<S: Store> Node<S> {
 
     /// Handles an input after the identity was given up. Only reports of the disk still count; everything else is
     /// refused.
-    pub(super) fn wind_up(&mut self, now: Now, input: Input, fault: &StoreFault, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn wind_up(&mut self, now: Now, input: Input, error: &StoreError, out: &mut Outbox) -> Result<(), StoreError> {
         if let Input::Persisted(token, result) = input {
             return self.on_persisted(now, token, result, out);
         }
-        refuse(fault, true, input, &self.cluster, out);
+        refuse(error, true, input, &self.cluster, out);
         Ok(())
     }
 
@@ -498,8 +498,8 @@ impl<S: Store> Node<S> {
     pub(super) fn on_introduce(&mut self, call: ClientCall, address: String, out: &mut Outbox) {
         let address = address.trim_end_matches('/').to_owned();
         if !is_base_url(&address) {
-            let fault = CallFault::Malformed("the address is not a base URL such as http://127.0.0.1:7701".into());
-            out.push(Output::Reply(call, Reply::Introduce(Err(fault))));
+            let error = CallError::Malformed("the address is not a base URL such as http://127.0.0.1:7701".into());
+            out.push(Output::Reply(call, Reply::Introduce(Err(error))));
             return;
         }
         self.introduce(address, Some(call), out);
@@ -517,7 +517,7 @@ impl<S: Store> Node<S> {
     /// The reply waits for the disk, so that the node cannot forget what it told the operator.
     pub(super) fn on_forget(&mut self, now: Now, call: ClientCall, id: NodeId, out: &mut Outbox) {
         match self.membership.forget(id, now.instant) {
-            Err(fault) => out.push(Output::Reply(call, Reply::Forget(Err(fault)))),
+            Err(error) => out.push(Output::Reply(call, Reply::Forget(Err(error)))),
             Ok(member) => {
                 out.push(Output::Event(Event::MemberChanged(id, member.state)));
                 self.spread.tell_member(id, None);
@@ -555,6 +555,6 @@ impl<S: Store> Node<S> {
 }
 
 /// The error for requests that come after the identity was given up.
-pub(super) fn ending(conflict: &Conflict) -> StoreFault {
-    StoreFault(format!("this node takes a new key: {conflict}"))
+pub(super) fn ending(conflict: &Conflict) -> StoreError {
+    StoreError(format!("this node takes a new key: {conflict}"))
 }

@@ -1,10 +1,10 @@
 //! Requests of peers, and peers' answers to this node's calls.
 
-use crate::io::{CallFault, Event, Misbehaviour, Outbox, Output, Refusal};
+use crate::io::{CallError, Event, Misbehaviour, Outbox, Output, Refusal};
 use crate::membership::allowance;
 use crate::model::admission::NotAdmitted;
 use crate::model::calls::{OwnCall, PeerCall};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
 use crate::model::time::Now;
@@ -23,7 +23,7 @@ impl<S: Store> Node<S> {
         call: PeerCall,
         request: Envelope<Request>,
         out: &mut Outbox,
-    ) -> Result<Option<Result<Envelope<Answer>, Refusal>>, StoreFault> {
+    ) -> Result<Option<Result<Envelope<Answer>, Refusal>>, StoreError> {
         let from = match self.admit(now, &request, out) {
             Ok(from) => from,
             Err(refusal) => return Ok(Some(Err(refusal))),
@@ -133,8 +133,8 @@ impl<S: Store> Node<S> {
         } else if request.sender == self.membership.me().key_id() {
             self.on_request_from_self(now, &request.body);
             return Err(Refusal::FromSelf);
-        } else if let Err(fault) = request.validate(Horizon::at(now.wall)) {
-            (Misbehaviour::Malformed, Refusal::Malformed(fault.to_string()))
+        } else if let Err(error) = request.validate(Horizon::at(now.wall)) {
+            (Misbehaviour::Malformed, Refusal::Malformed(error.to_string()))
         } else {
             // This is no misbehaviour: news of a new member may be on its way.
             let heard = self.hears(now, request);
@@ -151,9 +151,9 @@ impl<S: Store> Node<S> {
         &mut self,
         now: Now,
         call: OwnCall,
-        result: Result<Envelope<Answer>, CallFault>,
+        result: Result<Envelope<Answer>, CallError>,
         out: &mut Outbox,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let Some(purpose) = self.calls.remove(&call) else { return Ok(()) };
         match self.accept(now, &purpose, result, out) {
             Ok(envelope) => {
@@ -169,8 +169,8 @@ impl<S: Store> Node<S> {
                 }
                 self.on_answer(now, purpose, envelope, out)
             }
-            Err(fault) => {
-                self.on_no_answer(now, purpose, fault, out);
+            Err(error) => {
+                self.on_no_answer(now, purpose, error, out);
                 Ok(())
             }
         }
@@ -181,23 +181,23 @@ impl<S: Store> Node<S> {
         &mut self,
         now: Now,
         purpose: &Purpose,
-        result: Result<Envelope<Answer>, CallFault>,
+        result: Result<Envelope<Answer>, CallError>,
         out: &mut Outbox,
-    ) -> Result<Envelope<Answer>, CallFault> {
+    ) -> Result<Envelope<Answer>, CallError> {
         let expected = purpose.peer();
         let envelope = match (result, expected) {
             (Ok(envelope), _) => envelope,
-            (Err(CallFault::AnotherNode(found)), Some(peer)) => return Err(self.on_address_taken(now, peer, found, out)),
-            (Err(fault), _) => {
-                if let (CallFault::Malformed(what), Some(peer)) = (&fault, expected) {
+            (Err(CallError::AnotherNode(found)), Some(peer)) => return Err(self.on_address_taken(now, peer, found, out)),
+            (Err(error), _) => {
+                if let (CallError::Malformed(what), Some(peer)) = (&error, expected) {
                     self.misbehaved(peer, Misbehaviour::Malformed, what.clone(), out);
                 }
-                return Err(fault);
+                return Err(error);
             }
         };
         if envelope.version != VERSION || envelope.cluster != self.cluster {
             self.misbehaved(envelope.sender, Misbehaviour::Foreign, "its answer belongs to another cluster or version".into(), out);
-            return Err(CallFault::Refused(format!(
+            return Err(CallError::Refused(format!(
                 "it belongs to the cluster {:?} and speaks version {}",
                 envelope.cluster, envelope.version
             )));
@@ -205,31 +205,31 @@ impl<S: Store> Node<S> {
         if let Some(peer) = expected.filter(|peer| *peer != envelope.sender) {
             return Err(self.on_address_taken(now, peer, envelope.sender, out));
         }
-        if let Err(fault) = envelope.validate(Horizon::at(now.wall)) {
-            self.misbehaved(envelope.sender, Misbehaviour::Malformed, fault.to_string(), out);
-            return Err(CallFault::Malformed(fault.to_string()));
+        if let Err(error) = envelope.validate(Horizon::at(now.wall)) {
+            self.misbehaved(envelope.sender, Misbehaviour::Malformed, error.to_string(), out);
+            return Err(CallError::Malformed(error.to_string()));
         }
         if !self.is_from_inside(&envelope) {
-            return Err(CallFault::Refused("it does not belong to this closed network".into()));
+            return Err(CallError::Refused("it does not belong to this closed network".into()));
         }
         Ok(envelope)
     }
 
     /// The node `found` is where `peer` should be, so `peer` is not reached.
-    fn on_address_taken(&mut self, now: Now, peer: NodeId, found: NodeId, out: &mut Outbox) -> CallFault {
+    fn on_address_taken(&mut self, now: Now, peer: NodeId, found: NodeId, out: &mut Outbox) -> CallError {
         // In a closed network it may be the same node with a new key, which it shows when it is asked for its members.
         let may_be_it = self.member_with(found).ok().is_none_or(|found| found == peer);
         if let Some(target) = self.membership.target(peer).filter(|_| may_be_it) {
             self.introduce(target.address, None, out);
-            return CallFault::Unreachable;
+            return CallError::Unreachable;
         }
         let struck = self.membership.on_address_taken(peer, now.instant);
         self.keep_members(struck.into_iter().collect(), None, out);
         out.push(Output::Event(Event::AddressTaken(peer, found)));
-        CallFault::Unreachable
+        CallError::Unreachable
     }
 
-    fn on_answer(&mut self, now: Now, purpose: Purpose, envelope: Envelope<Answer>, out: &mut Outbox) -> Result<(), StoreFault> {
+    fn on_answer(&mut self, now: Now, purpose: Purpose, envelope: Envelope<Answer>, out: &mut Outbox) -> Result<(), StoreError> {
         match (purpose, envelope.body) {
             (Purpose::Exchange(peer), Answer::Exchange(theirs)) => self.on_compared(now, peer, theirs, out),
             (Purpose::Reconcile(peer, step), answer) => self.on_step(now, peer, &step, answer, out)?,
@@ -267,17 +267,17 @@ impl<S: Store> Node<S> {
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out),
             (purpose, _) => {
                 self.misbehaved(envelope.sender, Misbehaviour::Malformed, "its answer does not match the request".into(), out);
-                self.on_no_answer(now, purpose, CallFault::Malformed("its answer does not match the request".into()), out);
+                self.on_no_answer(now, purpose, CallError::Malformed("its answer does not match the request".into()), out);
             }
         }
         Ok(())
     }
 
-    pub(super) fn on_no_answer(&mut self, now: Now, purpose: Purpose, fault: CallFault, out: &mut Outbox) {
+    pub(super) fn on_no_answer(&mut self, now: Now, purpose: Purpose, error: CallError, out: &mut Outbox) {
         self.counters.calls_failed += 1;
         // A refusal and `Busy` are signs of life. An answer that is no message at all may come from any program at that
         // address.
-        let silent = matches!(fault, CallFault::Unreachable | CallFault::Malformed(_));
+        let silent = matches!(error, CallError::Unreachable | CallError::Malformed(_));
         if let Some(peer) = purpose.peer().filter(|peer| silent && self.is_judged(&purpose, *peer)) {
             self.on_unreached(now, peer, out);
         }
@@ -285,25 +285,25 @@ impl<S: Store> Node<S> {
             lan.on_sign_of_life(peer);
         }
         match purpose {
-            Purpose::Reconcile(_, step) => self.on_step_failed(&step, &fault),
-            Purpose::Snapshot(peer, asked) => self.on_no_snapshot(now, peer, asked, &fault),
+            Purpose::Reconcile(_, step) => self.on_step_failed(&step, &error),
+            Purpose::Snapshot(peer, asked) => self.on_no_snapshot(now, peer, asked, &error),
             Purpose::History(peer, asked) => self.unanswered.push((peer, asked)),
             Purpose::Rumors(peer) => self.spread.on_ended(peer, false),
             Purpose::Show(peer) => self.visibility.on_ended(peer, false, out),
             Purpose::Placement(peer, asked) => self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, None)),
             Purpose::Holds(_, call) => self.on_search_answer(call, None, out),
-            Purpose::Introduction(address, call) => self.on_introduced(now, &address, call, Err(fault), out),
+            Purpose::Introduction(address, call) => self.on_introduced(now, &address, call, Err(error), out),
             Purpose::Join(address) => self.contacts.on_join_ended(&address, false, now.instant, &mut self.rng),
             Purpose::Ask(_, about) | Purpose::Probe(about) => self.on_probed(now, about, None, out),
             Purpose::Vouch(_, peer_call) => self.vouch(peer_call, false, out),
-            Purpose::Exchange(peer) if self.credentials.is_some() && matches!(fault, CallFault::Refused(_)) => {
+            Purpose::Exchange(peer) if self.credentials.is_some() && matches!(error, CallError::Refused(_)) => {
                 // The member has forgotten this node, for example because its disk was put back.
                 if let Some(target) = self.membership.target(peer) {
                     self.show_admission(target, peer, out);
                 }
             }
             Purpose::Admission(peer) => {
-                if let (CallFault::Refused(why), Some(target)) = (fault, self.membership.target(peer)) {
+                if let (CallError::Refused(why), Some(target)) = (error, self.membership.target(peer)) {
                     self.on_refused(target.address, why, out);
                 }
             }

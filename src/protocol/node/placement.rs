@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::io::{Event, FetchFault, Holders, Misbehaviour, NoHolder, Outbox, Output, Reply};
+use crate::io::{Event, FetchError, Holders, Misbehaviour, NoHolder, Outbox, Output, Reply};
 use crate::model::calls::{ClientCall, TransferId};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::layout::{Contribution, NetworkSettings, NoPlace, PlacementStatus};
@@ -81,7 +81,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Does what has become due for placement.
-    pub(super) fn place_payloads(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn place_payloads(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         let founded_history = self.history.founding().is_some_and(|founding| founding.founder == self.id());
         self.with_placement(now, out, |placement, cx| placement.survey(cx, founded_history).and_then(|()| placement.repair(cx)))
     }
@@ -115,7 +115,7 @@ impl<S: Store> Node<S> {
         &mut self,
         now: Now,
         transfer: TransferId,
-        results: Vec<(ContentHash, Result<(), FetchFault>)>,
+        results: Vec<(ContentHash, Result<(), FetchError>)>,
         out: &mut Outbox,
     ) {
         let Some(holder) = self.transfers.holder(transfer) else { return };
@@ -127,18 +127,18 @@ impl<S: Store> Node<S> {
                     self.on_payload_here(hash, out);
                     self.placement.on_fetched(now.instant, &self.records, hash);
                 }
-                Err(fault) => {
+                Err(error) => {
                     self.counters.fetches_failed += 1;
-                    match fault {
-                        FetchFault::WrongBytes => {
+                    match error {
+                        FetchError::WrongBytes => {
                             self.misbehaved(holder, Misbehaviour::WrongBytes, format!("its bytes do not match {hash}"), out)
                         }
-                        FetchFault::ShortBody => {
+                        FetchError::ShortBody => {
                             self.misbehaved(holder, Misbehaviour::ShortBody, format!("the bytes of {hash} ended early"), out)
                         }
-                        FetchFault::Absent | FetchFault::Unreachable | FetchFault::Busy | FetchFault::Local => {}
+                        FetchError::Absent | FetchError::Unreachable | FetchError::Busy | FetchError::Local => {}
                     }
-                    silent |= fault == FetchFault::Unreachable;
+                    silent |= error == FetchError::Unreachable;
                     self.transfers.on_failed(transfer, hash, now.instant);
                 }
             }
@@ -164,7 +164,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    pub(super) fn on_want(&mut self, now: Now, call: ClientCall, missing: Missing, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn on_want(&mut self, now: Now, call: ClientCall, missing: Missing, out: &mut Outbox) -> Result<(), StoreError> {
         let here = self.records.holds(missing.hash)?;
         let may_ask = !here && !self.leaving && self.membership.live_count() > 0;
         if may_ask
@@ -186,7 +186,7 @@ impl<S: Store> Node<S> {
         self.transfers.want_as_cache(missing, &candidates, call, now.instant)
     }
 
-    pub(super) fn on_holders(&mut self, call: ClientCall, blob: BlobId, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn on_holders(&mut self, call: ClientCall, blob: BlobId, out: &mut Outbox) -> Result<(), StoreError> {
         // Reads the record on disk, because this node does not reveal its own writes before they are durable.
         let record = self.records.store().record(self.records.key(blob))?.unwrap_or_default();
         let winner = record.winner().and_then(|winner| Some((winner.id(), winner.content.payload()?.hash)));
@@ -213,7 +213,7 @@ impl<S: Store> Node<S> {
 
     /// Takes payloads that are still missing from the store, from where the last page ended. This happens every second,
     /// and also when a transfer has brought something while the store may name more.
-    pub(super) fn refill(&mut self, now: Now) -> Result<(), StoreFault> {
+    pub(super) fn refill(&mut self, now: Now) -> Result<(), StoreError> {
         if now.instant < self.next_refill {
             return Ok(());
         }
@@ -237,7 +237,7 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn start_transfers(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn start_transfers(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         out.extend(self.transfers.take_hurried().into_iter().map(Output::Hurry));
         while let Some(missing) = self.transfers.due(now.instant) {
             let hash = missing.hash;
@@ -281,7 +281,7 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn settle_receipts(&mut self, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn settle_receipts(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
         let mut due: BTreeMap<NodeId, Vec<Receipt>> = BTreeMap::new();
         for key in std::mem::take(&mut self.unsettled) {
             let owed = self.owed.take(key);
@@ -311,7 +311,7 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn seek_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn seek_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         self.settle_copies(now.instant, out);
         for ask in self.copies.due(now.instant) {
             let peers = match self.placement.receivers(&self.membership, &self.records, ask.key, ask.receipt.version)? {
@@ -332,7 +332,7 @@ impl<S: Store> Node<S> {
         from: NodeId,
         changes: &[(RecordKey, Record, Record)],
         via: Via,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let mut uncounted = BTreeMap::<_, u64>::new();
         for (key, _, record) in changes {
             for version in record.versions() {

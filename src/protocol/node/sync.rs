@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::io::{CallFault, Event, Misbehaviour, Outbox, Output};
+use crate::io::{CallError, Event, Misbehaviour, Outbox, Output};
 use crate::membership::allowance;
 use crate::model::calls::{ClientCall, PeerCall, Target};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::member::Member;
@@ -155,7 +155,7 @@ impl<S: Store> Node<S> {
         from: NodeId,
         request: RecordsRequest,
         out: &mut Outbox,
-    ) -> Result<RecordsAnswer, StoreFault> {
+    ) -> Result<RecordsAnswer, StoreError> {
         self.merge_records(now, from, request.give, Via::Given, out)?;
         if request.last {
             self.served.close(self.membership.account(from));
@@ -171,7 +171,7 @@ impl<S: Store> Node<S> {
         step: &ReconciliationStep,
         answer: Answer,
         out: &mut Outbox,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let fits = if let Answer::Records(answer) = answer {
             let changed = self.merge_records(now, peer, answer.give.clone(), Via::Asked, out)?;
             if self.renounced.is_some() {
@@ -189,15 +189,15 @@ impl<S: Store> Node<S> {
     }
 
     /// A step of a reconciliation brought no answer.
-    pub(super) fn on_step_failed(&mut self, step: &ReconciliationStep, fault: &CallFault) {
+    pub(super) fn on_step_failed(&mut self, step: &ReconciliationStep, error: &CallError) {
         if self.reconciliation.is_current(step) {
-            self.counters.reconciliations_refused += u64::from(*fault == CallFault::Busy);
+            self.counters.reconciliations_refused += u64::from(*error == CallError::Busy);
             self.end_reconciliation();
         }
     }
 
     /// Makes the calls of the reconciliation under way that can be made now.
-    pub(super) fn reconcile(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn reconcile(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         // While the disk is behind, or a guest has cost much, this node would drop most records. It asks for them later.
         let keeps_up =
             !self.records.store().is_behind() && self.reconciliation.peer().is_none_or(|peer| self.debt(now, peer) < allowance::PAUSED);
@@ -275,7 +275,7 @@ impl<S: Store> Node<S> {
         asked: Question,
         answer: Answer,
         out: &mut Outbox,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         if self.snapshot.asked(peer) != Some(asked) {
             return Ok(());
         }
@@ -300,9 +300,9 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn on_no_snapshot(&mut self, now: Now, peer: NodeId, asked: Question, fault: &CallFault) {
+    pub(super) fn on_no_snapshot(&mut self, now: Now, peer: NodeId, asked: Question, error: &CallError) {
         if self.snapshot.asked(peer) == Some(asked) {
-            self.snapshot.on_failed(peer, *fault == CallFault::Busy, now.instant);
+            self.snapshot.on_failed(peer, *error == CallError::Busy, now.instant);
         }
     }
 
@@ -313,7 +313,7 @@ impl<S: Store> Node<S> {
         farther && (asked.first..=asked.last).contains(&next.hash.partition())
     }
 
-    pub(super) fn on_rumors(&mut self, now: Now, from: NodeId, rumors: Rumors, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn on_rumors(&mut self, now: Now, from: NodeId, rumors: Rumors, out: &mut Outbox) -> Result<(), StoreError> {
         self.on_member_rumors(now, from, rumors.members, rumors.suspicions, out);
         self.merge_records(now, from, rumors.records, Via::Rumor, out)?;
         for receipt in rumors.receipts {
@@ -333,7 +333,7 @@ impl<S: Store> Node<S> {
         entries: Vec<RecordEntry>,
         via: Via,
         out: &mut Outbox,
-    ) -> Result<Vec<RecordKey>, StoreFault> {
+    ) -> Result<Vec<RecordKey>, StoreError> {
         self.counters.records_received += entries.len() as u64;
         let entries: Vec<(RecordKey, RecordEntry)> = entries.into_iter().map(|entry| (self.records.key(entry.id), entry)).collect();
         let present = match via {
@@ -413,7 +413,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Calls the members for which clients wait.
-    pub(super) fn show_records(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn show_records(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         self.end_showings(now.instant, out);
         for member in self.visibility.ready() {
             let (mut records, mut bytes) = (Vec::new(), 0);
@@ -440,7 +440,7 @@ impl<S: Store> Node<S> {
         out.extend(self.showings.extract_if(.., |showing| showing.until <= now).map(|showing| Output::Answer(showing.call, Err(BUSY))));
     }
 
-    pub(super) fn on_show(&mut self, now: Now, from: NodeId, call: PeerCall, show: Show, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn on_show(&mut self, now: Now, from: NodeId, call: PeerCall, show: Show, out: &mut Outbox) -> Result<(), StoreError> {
         let lacking: BTreeMap<_, _> = show.records.iter().map(|entry| (self.records.key(entry.id), entry.versions.clone())).collect();
         self.merge_records(now, from, show.records, Via::Shown, out)?;
         if self.renounced.is_some() {
@@ -460,7 +460,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Looks these records up in the store, and answers the calls that lack nothing any more.
-    pub(super) fn answer_showings(&mut self, keys: &[RecordKey], out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn answer_showings(&mut self, keys: &[RecordKey], out: &mut Outbox) -> Result<(), StoreError> {
         for showing in &mut self.showings {
             for key in keys {
                 let Some(shown) = showing.lacking.get(key) else { continue };
@@ -514,7 +514,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    pub(super) fn send_rumors(&mut self, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn send_rumors(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
         for peer in self.spread.ready() {
             let Some(target) = self.membership.target(peer) else {
                 self.spread.on_ended(peer, false);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::io::{Event, ForgetFault, Misbehaviour, Outbox, Output, Persist, Reply};
+use crate::io::{Event, ForgetError, Misbehaviour, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, NotAdmitted, Scope};
 use crate::model::calls::{ClientCall, Target};
@@ -226,16 +226,16 @@ impl<S: Store> Node<S> {
     /// Expels a member, or all nodes of its owner. Those that vote on messages have a moment to give up their votes:
     /// of two voters, the other one could decide nothing alone afterwards.
     pub(super) fn on_expel(&mut self, now: Now, call: ClientCall, id: NodeId, expulsion: Expulsion, out: &mut Outbox) {
-        let fault = match self.membership.member(id) {
-            None => ForgetFault::Unknown,
-            Some(_) if id == self.id() => ForgetFault::Myself,
+        let error = match self.membership.member(id) {
+            None => ForgetError::Unknown,
+            Some(_) if id == self.id() => ForgetError::Myself,
             Some(held) if self.network().is_some_and(|network| expulsion.holds(network, held)) => {
                 self.expelling.push((call, held.expelled(expulsion), now.instant + VACATING));
                 return self.end_expelling(now, out);
             }
-            Some(_) => ForgetFault::OtherOwner,
+            Some(_) => ForgetError::OtherOwner,
         };
-        out.push(Output::Reply(call, Reply::Forget(Err(fault))));
+        out.push(Output::Reply(call, Reply::Forget(Err(error))));
     }
 
     /// Expels the members that have given up their votes, or whose time for that is over.
@@ -339,8 +339,8 @@ impl<S: Store> Node<S> {
     /// A client changes the ledger.
     pub(super) fn on_ledger_change(&mut self, now: Now, call: ClientCall, change: LedgerChange, out: &mut Outbox) {
         let is_charge = matches!(change, LedgerChange::Charge(..));
-        if let Err(fault) = self.ledger.apply(change, self.id(), now.wall) {
-            return out.push(Output::Reply(call, Reply::Ledger(Err(fault))));
+        if let Err(error) = self.ledger.apply(change, self.id(), now.wall) {
+            return out.push(Output::Reply(call, Reply::Ledger(Err(error))));
         }
         let persist = Persist { ledger: Some(self.ledger.entries()), may_wait: is_charge, ..Persist::default() };
         if is_charge {

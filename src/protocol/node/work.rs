@@ -1,15 +1,15 @@
 //! The work that has become due. It is done after every input, so that nothing waits for a tick without need.
 
-use crate::io::{CallFault, Outbox, Output};
+use crate::io::{CallError, Outbox, Output};
 use crate::model::calls::{OwnCall, Target};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::time::Now;
 use crate::node::{Node, Purpose};
 use crate::store::Store;
 use crate::wire::Request;
 
 impl<S: Store> Node<S> {
-    pub(super) fn work(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
+    pub(super) fn work(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         if self.leaving || self.renounced.is_some() {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl<S: Store> Node<S> {
 
     /// Ends the calls that were held back because no node has ever answered at their address, as if the node there were
     /// busy.
-    fn end_held_back(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreFault> {
-        std::mem::take(&mut self.held_back).into_iter().try_for_each(|call| self.on_answered(now, call, Err(CallFault::Busy), out))
+    fn end_held_back(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+        std::mem::take(&mut self.held_back).into_iter().try_for_each(|call| self.on_answered(now, call, Err(CallError::Busy), out))
     }
 }

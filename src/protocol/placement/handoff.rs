@@ -16,7 +16,7 @@ use super::{Asked, Context, Effect, Pending, Placement};
 use crate::io::{Outbox, Output, Persist};
 use crate::membership::{Membership, allowance};
 use crate::model::calls::PeerCall;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::keeping::{KeepingChange, Names};
 use crate::model::rendezvous::suffice;
@@ -103,7 +103,7 @@ impl Placement {
         &mut self,
         cx: &mut Context<'_, impl Store>,
         copies: Vec<(&Missing, Vec<NodeId>)>,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let (mut questions, mut bytes) = (BTreeMap::<NodeId, BTreeMap<_, _>>::new(), 0);
         for (&Missing { hash, size, .. }, keepers) in copies {
             if bytes > 0 && bytes + size > MAX_READ {
@@ -146,7 +146,7 @@ impl Placement {
         peer: NodeId,
         call: PeerCall,
         asked: Leaving,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let (account, LettingGo { readings, whole, .. }) = (cx.members.account(peer), &mut self.letting_go);
         if readings.len() >= MAX_READINGS || readings.values().any(|(other, _)| *other == account) {
             cx.output(Output::Answer(call, Err(BUSY)));
@@ -172,7 +172,7 @@ impl Placement {
         cx: &mut Context<'_, impl Store>,
         call: PeerCall,
         read: &[ContentHash],
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let (store, state) = (cx.records.store(), &mut self.letting_go);
         let Some((_, asked)) = state.readings.remove(&call) else { return Ok(()) };
         let mut here = Keeps::default();

@@ -11,10 +11,10 @@ use super::{Asked, Context, Effect, Pending, Placement};
 use crate::io::{Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::calls::ClientCall;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::horizon::MODEST;
 use crate::model::ids::NodeId;
-use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutFault, NetworkSettings, Offer};
+use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutError, NetworkSettings, Offer};
 use crate::model::member::MemberState;
 use crate::model::owner::OwnerId;
 use crate::model::rendezvous::Site;
@@ -29,10 +29,10 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
 impl Placement {
     /// An operator changes the layout. The reply waits for the disk.
     pub(crate) fn on_layout_change(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, change: LayoutChange) {
-        let (held, refusal) = (self.settings(), |fault| Output::Reply(call, Reply::Layout(Err(fault))));
+        let (held, refusal) = (self.settings(), |error| Output::Reply(call, Reply::Layout(Err(error))));
         match change {
-            LayoutChange::Settings(..) if cx.members.me().owner() != OwnerId::FOUNDER => return cx.output(refusal(LayoutFault::Guest)),
-            LayoutChange::Drain(true) if held.copies == CopyCount::All => return cx.output(refusal(LayoutFault::AllCopies)),
+            LayoutChange::Settings(..) if cx.members.me().owner() != OwnerId::FOUNDER => return cx.output(refusal(LayoutError::Guest)),
+            LayoutChange::Drain(true) if held.copies == CopyCount::All => return cx.output(refusal(LayoutError::AllCopies)),
             LayoutChange::Settings(copies, away) => {
                 let (copies, away) = (copies.unwrap_or(held.copies), away.unwrap_or(held.away));
                 self.layout.settings = Some(NetworkSettings { serial: cx.now.wall.0.max(held.serial + 1), copies, away });
@@ -44,7 +44,7 @@ impl Placement {
     }
 
     /// Brings the layout up to date with this node's disk and with the members.
-    pub(crate) fn survey(&mut self, cx: &mut Context<'_, impl Store>, founded_history: bool) -> Result<(), StoreFault> {
+    pub(crate) fn survey(&mut self, cx: &mut Context<'_, impl Store>, founded_history: bool) -> Result<(), StoreError> {
         if let (None, Some(copies)) = (self.layout.settings, self.config.copies)
             && founded_history
             && cx.members.me().owner() == OwnerId::FOUNDER

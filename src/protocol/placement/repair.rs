@@ -15,7 +15,7 @@ use rand::seq::{IteratorRandom, SliceRandom};
 use super::replica_count::Census;
 use super::{Context, Pending, Placement};
 use crate::io::Persist;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::KeyHash;
 use crate::model::keeping::KeepingChange;
@@ -50,14 +50,14 @@ enum Verdict {
 
 impl Placement {
     /// Ends a handoff and begins a repair round if they are due.
-    pub(crate) fn repair(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreFault> {
+    pub(crate) fn repair(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         self.end_leaving(cx);
         self.begin_review(cx)?;
         self.end_censuses(cx)
     }
 
     /// Begins a review if one is due.
-    fn begin_review(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreFault> {
+    fn begin_review(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         if self.review_due().is_none_or(|due| due > cx.now.instant) {
             return Ok(());
         }
@@ -83,14 +83,14 @@ impl Placement {
     }
 
     /// A payload that a live version names, with its true size if it is here.
-    fn as_named(&self, cx: &mut Context<'_, impl Store>, hash: ContentHash) -> Result<Option<Missing>, StoreFault> {
+    fn as_named(&self, cx: &mut Context<'_, impl Store>, hash: ContentHash) -> Result<Option<Missing>, StoreError> {
         let copy = cx.records.store().copy(hash)?;
         Ok(self.as_any_owner_names(cx, hash)?.map(|named| Missing { size: copy.map_or(named.size, |copy| copy.size), ..named }))
     }
 
     /// A payload as a trusted owner names it, or else as a random owner does. A guest can name another owner's
     /// payload with a false size, under which no node has it.
-    pub(crate) fn as_any_owner_names(&self, cx: &mut Context<'_, impl Store>, hash: ContentHash) -> Result<Option<Missing>, StoreFault> {
+    pub(crate) fn as_any_owner_names(&self, cx: &mut Context<'_, impl Store>, hash: ContentHash) -> Result<Option<Missing>, StoreError> {
         let mut claimants = cx.records.store().claimants(hash, KeyHash(0), MAX_CLAIMANTS)?;
         if claimants.len() == MAX_CLAIMANTS {
             claimants.extend(cx.records.store().claimants(hash, KeyHash(cx.rng.random()), MAX_CLAIMANTS)?);
@@ -108,7 +108,7 @@ impl Placement {
         Ok(named.choose(cx.rng).map(|payload| Missing { hash, size: payload.size, key }))
     }
 
-    fn is_concerned(&self, cx: &Context<'_, impl Store>, &Missing { hash, size, .. }: &Missing) -> Result<bool, StoreFault> {
+    fn is_concerned(&self, cx: &Context<'_, impl Store>, &Missing { hash, size, .. }: &Missing) -> Result<bool, StoreError> {
         let Some(copies) = self.copies else { return cx.records.holds(hash) };
         let is_candidate = Ranking::new(hash, &self.sites).candidates(copies, size).contains(&cx.me());
         Ok(is_candidate || cx.records.keeps(hash)? || cx.records.store().awaits(hash)?)
@@ -122,7 +122,7 @@ impl Placement {
     }
 
     /// Acts on the census of a review.
-    pub(super) fn end_review(&mut self, cx: &mut Context<'_, impl Store>, census: &Census) -> Result<(), StoreFault> {
+    pub(super) fn end_review(&mut self, cx: &mut Context<'_, impl Store>, census: &Census) -> Result<(), StoreError> {
         let (mut keeping, mut leaving) = (Vec::new(), Vec::new());
         for payload in &census.payloads {
             let (hash, others, is_kept) = (payload.hash, census.keeping(payload.hash), cx.records.keeps(payload.hash)?);
@@ -153,7 +153,7 @@ impl Placement {
         &Missing { hash, size, key }: &Missing,
         census: &Census,
         others: &[NodeId],
-    ) -> Result<Verdict, StoreFault> {
+    ) -> Result<Verdict, StoreError> {
         let (me, is_kept) = (cx.me(), cx.records.store().copy(hash)?.map(|copy| copy.is_kept));
         let mut keepers = vec![me];
         if let Some(copies) = self.copies {
@@ -187,7 +187,7 @@ impl Placement {
     }
 
     /// Wants a payload, as soon as the repair rate allows it.
-    fn plan_fetch(&mut self, cx: &mut Context<'_, impl Store>, payload: &Missing, mut holders: Vec<NodeId>) -> Result<(), StoreFault> {
+    fn plan_fetch(&mut self, cx: &mut Context<'_, impl Store>, payload: &Missing, mut holders: Vec<NodeId>) -> Result<(), StoreError> {
         if cx.transfers.wants(payload.hash) {
             return Ok(());
         }

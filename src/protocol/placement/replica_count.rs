@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Asked, Context, Placement};
 use crate::io::{Output, Reply};
 use crate::model::calls::ClientCall;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::store::{Missing, Store};
 use crate::sync::records::Records;
@@ -62,7 +62,7 @@ impl Placement {
     }
 
     /// A peer asks which of these payloads this node keeps.
-    pub(crate) fn on_keeps(records: &Records<impl Store>, asked: Keeps) -> Result<Keeps, StoreFault> {
+    pub(crate) fn on_keeps(records: &Records<impl Store>, asked: Keeps) -> Result<Keeps, StoreError> {
         let kept = asked.hashes.into_iter().filter_map(|hash| records.keeps(hash).map(|keeps| keeps.then_some(hash)).transpose());
         Ok(Keeps { hashes: kept.collect::<Result<_, _>>()? })
     }
@@ -77,7 +77,7 @@ impl Placement {
     }
 
     /// Ends the censuses that wait for no more answers.
-    pub(super) fn end_censuses(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreFault> {
+    pub(super) fn end_censuses(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         for (client, census) in Vec::from_iter(self.censuses.extract_if(.., |_, census| census.open.is_empty())) {
             let count = |payload: &Missing| Ok(census.keeping(payload.hash).len() + usize::from(cx.records.keeps(payload.hash)?));
             match client {

@@ -15,7 +15,7 @@ use super::{Context, Effect, Placement, payload_of};
 use crate::io::{Outbox, Output, Reply};
 use crate::membership::Membership;
 use crate::model::calls::ClientCall;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::rendezvous::Ranking;
 use crate::model::time::Instant;
@@ -72,7 +72,7 @@ impl Placement {
         id: BlobId,
         version: VersionId,
         is_stopping: bool,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let payload = payload_of(cx.records, cx.records.key(id), version).inspect_err(|_| cx.output(reply(call, false)))?;
         let size = payload.map_or(0, |payload| payload.size);
         if is_stopping || self.second_copies.0.len() >= MAX_WAITING {
@@ -87,7 +87,7 @@ impl Placement {
     }
 
     /// Asks peers for the receipts that are still missing, and ends the waits that are over.
-    pub(crate) fn seek_second_copies(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreFault> {
+    pub(crate) fn seek_second_copies(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         let due = self.second_copies.0.iter_mut().filter(|(_, wait)| wait.ask_at <= cx.now.instant).map(|(call, wait)| {
             wait.ask_at = cx.now.instant + PATIENCE;
             (*call, wait.receipt, wait.size, wait.until)

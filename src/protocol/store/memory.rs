@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use crate::history::disk::HistoryStore;
 use crate::history::memory::MemoryHistory;
 use crate::model::condition::{Decision, Subject};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::grant::ledger::LedgerEntry;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, StateHash, first_key};
@@ -38,28 +38,28 @@ impl MemoryStore {
 }
 
 impl BasicStore for MemoryStore {
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         Ok(self.rows.borrow().get(&key).map(|(_, record)| record.clone()))
     }
 
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         Ok(self.rows.borrow().range(first_key(hash)..).map(|(key, _)| *key).take_while(|key| key.hash == hash).collect())
     }
 
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let item = |(key, (state, _)): (&RecordKey, &(StateHash, Record))| (*key, Item { key: key.hash, state: *state });
         Ok(self.rows.borrow().range(from..).take(limit).map(item).collect())
     }
 
-    fn holds(&self, _: ContentHash) -> Result<bool, StoreFault> {
+    fn holds(&self, _: ContentHash) -> Result<bool, StoreError> {
         Ok(self.holds_all)
     }
 
-    fn missing(&self, _: Option<ContentHash>, _: usize) -> Result<Vec<Missing>, StoreFault> {
+    fn missing(&self, _: Option<ContentHash>, _: usize) -> Result<Vec<Missing>, StoreError> {
         Ok(vec![])
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreFault> {
+    fn payload_bytes(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
 }
@@ -68,65 +68,65 @@ impl BasicStore for MemoryStore {
 /// no layout, grants or history.
 pub trait BasicStore {
     /// See [`Store::record`].
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault>;
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError>;
     /// See [`Store::keys`].
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault>;
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError>;
     /// See [`Store::items`].
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault>;
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError>;
     /// See [`Store::holds`].
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault>;
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError>;
     /// See [`Store::missing`].
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault>;
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError>;
     /// See [`Store::payload_bytes`].
-    fn payload_bytes(&self) -> Result<u64, StoreFault>;
+    fn payload_bytes(&self) -> Result<u64, StoreError>;
 }
 
 impl<T: BasicStore> Store for T {
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         BasicStore::record(self, key)
     }
 
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         BasicStore::keys(self, hash)
     }
 
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         BasicStore::items(self, from, limit)
     }
 
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         BasicStore::holds(self, hash)
     }
 
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault> {
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
         BasicStore::missing(self, after, limit)
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreFault> {
+    fn payload_bytes(&self) -> Result<u64, StoreError> {
         BasicStore::payload_bytes(self)
     }
 
-    fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+    fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreError> {
         Ok(Vec::new())
     }
 
-    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         Ok(BasicStore::holds(self, hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
     }
 
-    fn names(&self, _hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+    fn names(&self, _hash: ContentHash) -> Result<Option<Names>, StoreError> {
         Ok(None)
     }
 
-    fn claimed(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+    fn claimed(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreError> {
         Ok(vec![])
     }
 
-    fn damaged(&self, _limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+    fn damaged(&self, _limit: usize) -> Result<Vec<ContentHash>, StoreError> {
         Ok(vec![])
     }
 
-    fn awaits(&self, _hash: ContentHash) -> Result<bool, StoreFault> {
+    fn awaits(&self, _hash: ContentHash) -> Result<bool, StoreError> {
         Ok(false)
     }
 
@@ -138,7 +138,7 @@ impl<T: BasicStore> Store for T {
         Space::default()
     }
 
-    fn layout(&self) -> Result<Layout, StoreFault> {
+    fn layout(&self) -> Result<Layout, StoreError> {
         Ok(Layout::default())
     }
 
@@ -150,11 +150,11 @@ impl<T: BasicStore> Store for T {
         false
     }
 
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError> {
         Ok(vec![])
     }
 
-    fn decision(&self, _subject: Subject) -> Result<Option<Decision>, StoreFault> {
+    fn decision(&self, _subject: Subject) -> Result<Option<Decision>, StoreError> {
         Ok(None)
     }
 

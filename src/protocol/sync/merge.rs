@@ -1,6 +1,6 @@
 //! Merging records.
 
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::item::RecordKey;
 use crate::model::record::{MAX_BYTES, MAX_VERSIONS, Record, record_size};
 use crate::store::Store;
@@ -37,7 +37,7 @@ pub(crate) struct Present {
 
 impl Present {
     /// Scans the items once, at most twice as many as the page has.
-    pub(crate) fn scan<S: Store>(entries: &[(RecordKey, RecordEntry)], records: &Records<S>) -> Result<Self, StoreFault> {
+    pub(crate) fn scan<S: Store>(entries: &[(RecordKey, RecordEntry)], records: &Records<S>) -> Result<Self, StoreError> {
         let keys = || entries.iter().map(|(key, _)| *key);
         let (Some(least), Some(greatest)) = (keys().min(), keys().max()) else { return Ok(Self::default()) };
         let limit = entries.len() * 2;

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use crate::io::Counters;
 use crate::model::calls::Target;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::{KeyHash, RecordKey};
 use crate::model::sketch::{Cell, Side};
@@ -168,7 +168,7 @@ impl Reconciliation {
         records: &Records<S>,
         now: Instant,
         counters: &mut Counters,
-    ) -> Result<Option<(Target, Request, ReconciliationStep)>, StoreFault> {
+    ) -> Result<Option<(Target, Request, ReconciliationStep)>, StoreError> {
         let Some(session) = &mut self.session else { return Ok(None) };
         if session.open >= MAX_CALLS_AT_ONCE || session.calls >= MAX_CALLS {
             return Ok(None);
@@ -194,7 +194,7 @@ impl Reconciliation {
         answer: Answer,
         records: &Records<S>,
         counters: &mut Counters,
-    ) -> Result<bool, StoreFault> {
+    ) -> Result<bool, StoreError> {
         let Some(session) = self.session.as_mut().filter(|session| session.number == step.session) else { return Ok(true) };
         session.open -= 1;
         if is_planted(Bug::CellsOfTwoInstants) {
@@ -229,7 +229,7 @@ impl Reconciliation {
         answer: &RecordsAnswer,
         changed: &[RecordKey],
         records: &Records<S>,
-    ) -> Result<bool, StoreFault> {
+    ) -> Result<bool, StoreError> {
         let Some(session) = self.session.as_mut().filter(|session| session.number == step.session) else { return Ok(true) };
         session.open -= 1;
         let AskedRecords::Records(asked) = &step.asked else { return Ok(false) };
@@ -295,7 +295,7 @@ impl Session {
     }
 
     /// The next page: the records to give, read now, and the key hashes to ask for.
-    fn page<S: Store>(&mut self, records: &Records<S>) -> Result<(Request, AskedRecords), StoreFault> {
+    fn page<S: Store>(&mut self, records: &Records<S>) -> Result<(Request, AskedRecords), StoreError> {
         let page = records_of(self.give.make_contiguous(), records)?;
         self.give.drain(..page.seen);
         let ask: Vec<KeyHash> = self.ask.drain(..self.ask.len().min(wire::MAX_RECORDS)).collect();

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::calls::Token;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key};
 use crate::model::record::Record;
@@ -56,7 +56,7 @@ pub struct Page {
 
 impl<S: Store> Records<S> {
     /// Opens the record set of a store. Counts its items once.
-    pub fn open(store: S, hasher: ItemHasher) -> Result<Self, StoreFault> {
+    pub fn open(store: S, hasher: ItemHasher) -> Result<Self, StoreError> {
         let summary = store.count(hasher.sketch())?;
         Ok(Self { store, hasher, pending: BTreeMap::new(), reserved: 0, summary })
     }
@@ -97,7 +97,7 @@ impl<S: Store> Records<S> {
     }
 
     /// The record of that key, persisted or not; empty if the blob was never written.
-    pub fn record(&self, key: RecordKey) -> Result<Record, StoreFault> {
+    pub fn record(&self, key: RecordKey) -> Result<Record, StoreError> {
         match self.pending.get(&key) {
             Some(pending) if !is_planted(Bug::LostUpdate) => Ok(pending.record.clone()),
             Some(_) | None => Ok(self.store.record(key)?.unwrap_or_default()),
@@ -105,7 +105,7 @@ impl<S: Store> Records<S> {
     }
 
     /// The record of that key if it may leave this node.
-    pub fn shareable(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+    pub fn shareable(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         match self.pending.get(&key) {
             Some(pending) if pending.own && !is_planted(Bug::LeavesEarly) => Ok(None),
             Some(pending) => Ok(Some(pending.record.clone())),
@@ -114,7 +114,7 @@ impl<S: Store> Records<S> {
     }
 
     /// The keys of the records with that hash, persisted or not.
-    pub fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+    pub fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         let mut keys = self.store.keys(hash)?;
         keys.extend(self.pending.range(first_key(hash)..).map(|(key, _)| *key).take_while(|key| key.hash == hash));
         keys.sort_unstable();
@@ -123,7 +123,7 @@ impl<S: Store> Records<S> {
     }
 
     /// At most `limit` items from `from` on, in the order of their keys, persisted or not.
-    pub fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+    pub fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let mut page: BTreeMap<RecordKey, Item> = self.store.items(from, limit)?.into_iter().collect();
         // After a full page the store may hold more items, so the overlay must not run ahead of its last one.
         let end = if page.len() < limit { None } else { page.last_key_value().map(|(key, _)| *key) };
@@ -135,7 +135,7 @@ impl<S: Store> Records<S> {
 
     /// The records from `from` on to the end of partition `last` that may leave this node. Stops at `limit` records or
     /// at about `budget` bytes.
-    pub fn page(&self, from: RecordKey, last: u8, limit: usize, budget: usize) -> Result<Page, StoreFault> {
+    pub fn page(&self, from: RecordKey, last: u8, limit: usize, budget: usize) -> Result<Page, StoreError> {
         let committed = self.store.records(from, limit, budget)?;
         // The store may hold more records after the last one of this page.
         let end = committed.last().map(|(key, _)| *key);
@@ -161,19 +161,19 @@ impl<S: Store> Records<S> {
     }
 
     /// Whether the payload is here durably.
-    pub fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    pub fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         self.store.holds(hash)
     }
 
     /// The origin of a live version that names the payload; `None` if none names it any more.
-    pub(crate) fn origin_of(&self, missing: &Missing) -> Result<Option<NodeId>, StoreFault> {
+    pub(crate) fn origin_of(&self, missing: &Missing) -> Result<Option<NodeId>, StoreError> {
         let record = self.record(missing.key)?;
         let naming = |version: &&Version| version.content.payload().is_some_and(|payload| payload.hash == missing.hash);
         Ok(record.versions().iter().find(naming).map(|version| version.origin))
     }
 
     /// Whether the payload is here durably, and is not cache.
-    pub(crate) fn keeps(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    pub(crate) fn keeps(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
@@ -210,7 +210,7 @@ impl<S: Store> Records<S> {
     }
 
     /// Counts everything afresh and compares the result with the summary. This passes over all keys, for the simulator.
-    pub fn verify_summary(&self) -> Result<bool, StoreFault> {
+    pub fn verify_summary(&self) -> Result<bool, StoreError> {
         let mut summary = Summary::new(self.hasher.sketch().clone());
         self.items(first_key(KeyHash(0)), usize::MAX)?.into_iter().for_each(|(_, item)| summary.add(item));
         Ok(summary == self.summary)

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::model::calls::Target;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::{first_key, next_key};
 use crate::model::record::Record;
@@ -274,7 +274,7 @@ fn plan(theirs: &[Root], ours: &[Root; PARTITIONS]) -> (VecDeque<Stretch>, u64) 
 }
 
 /// A page of a node's records.
-pub fn page_of<S: Store>(request: &SnapshotRequest, records: &Records<S>) -> Result<SnapshotAnswer, StoreFault> {
+pub fn page_of<S: Store>(request: &SnapshotRequest, records: &Records<S>) -> Result<SnapshotAnswer, StoreError> {
     let first = first_key(crate::model::item::KeyHash::first_of(request.first));
     let start = request.after.map_or(Some(first), |after| next_key(records.key(after)).map(|next| next.max(first)));
     let Some(start) = start else { return Ok(SnapshotAnswer { give: vec![], next: None }) };

@@ -1,8 +1,8 @@
 //! The version that a write creates.
 
-use crate::io::{Write, WriteFault};
+use crate::io::{Write, WriteError};
 use crate::model::condition::Change;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::RecordKey;
 use crate::model::record::Record;
@@ -22,15 +22,15 @@ pub(crate) fn new_version(
     write: &Write,
     before: &Record,
     origin: NodeId,
-) -> Result<Result<Version, WriteFault>, StoreFault> {
+) -> Result<Result<Version, WriteError>, StoreError> {
     let content = match new_content(write, before) {
         Ok(content) => content,
-        Err(fault) => return Ok(Err(fault)),
+        Err(error) => return Ok(Err(error)),
     };
-    if let Err(fault) = content.fits(key.blob)
+    if let Err(error) = content.fits(key.blob)
         && !is_planted(Bug::KeyUnchecked)
     {
-        return Ok(Err(WriteFault::Object(fault)));
+        return Ok(Err(WriteError::Object(error)));
     }
     // An upload brings its bytes, but a restored version must find them here: other nodes may delete them
     // meanwhile, because this version was covered. While this record waits for the disk, the bytes may be here only
@@ -38,7 +38,7 @@ pub(crate) fn new_version(
     if let (Change::Restore(_), Content::Payload(payload)) = (&write.change, &content)
         && (records.is_pending(key) || !records.holds(payload.hash)?)
     {
-        return Ok(Err(WriteFault::NotHere(payload.hash)));
+        return Ok(Err(WriteError::NotHere(payload.hash)));
     }
     let mut clock = before.join();
     if is_planted(Bug::WinnerCoveredAlone) {
@@ -47,7 +47,7 @@ pub(crate) fn new_version(
     let floor = if is_planted(Bug::StampOfTheTime) { Stamp::default() } else { clock.greatest() };
     let stamp = hybrid_clock.stamp(now.wall, floor);
     if stamp >= Stamp::END {
-        return Ok(Err(WriteFault::StampsExhausted));
+        return Ok(Err(WriteError::StampsExhausted));
     }
     clock.include(origin, stamp);
     let restored = if let Change::Restore(version) = &write.change { before.version(*version) } else { None };
@@ -59,21 +59,21 @@ pub(crate) fn new_version(
 
 /// The new content of a blob whose record is `before`, or why the write is refused. The precondition is checked only if
 /// the write could succeed otherwise (RFC 9110 section 13.2.1).
-pub(crate) fn new_content(write: &Write, before: &Record) -> Result<Content, WriteFault> {
+pub(crate) fn new_content(write: &Write, before: &Record) -> Result<Content, WriteError> {
     let winner = before.winner();
     let content = match &write.change {
         Change::Put(payload) => Content::Payload(payload.clone()),
         Change::Delete => match winner {
-            None => return Err(WriteFault::Unknown),
-            Some(winner) if winner.content == Content::Tombstone => return Err(WriteFault::Deleted(winner.id())),
+            None => return Err(WriteError::Unknown),
+            Some(winner) if winner.content == Content::Tombstone => return Err(WriteError::Deleted(winner.id())),
             Some(_) => Content::Tombstone,
         },
         Change::Restore(version) => {
-            winner.ok_or(WriteFault::Unknown)?;
+            winner.ok_or(WriteError::Unknown)?;
             let source = before.version(*version).and_then(|version| version.content.payload());
-            Content::Payload(source.ok_or(WriteFault::NoSuchVersion)?.clone())
+            Content::Payload(source.ok_or(WriteError::NoSuchVersion)?.clone())
         }
     };
     let live = before.winning_hash();
-    if write.condition.as_ref().is_none_or(|condition| condition.holds(live)) { Ok(content) } else { Err(WriteFault::Unexpected(live)) }
+    if write.condition.as_ref().is_none_or(|condition| condition.holds(live)) { Ok(content) } else { Err(WriteError::Unexpected(live)) }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::io::{CallFault, Outbox, Persist, Status};
+use gossip_cdn_protocol::io::{CallError, Outbox, Persist, Status};
 use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::node::{Config, Identity};
@@ -118,7 +118,7 @@ impl Played {
         };
         self.made.push(Made { at: self.now, to, incarnation: envelope.incarnation, request: envelope.body });
         let (at, result) = if self.silent.contains(&to) {
-            (self.now + 3000, Err(CallFault::Unreachable))
+            (self.now + 3000, Err(CallError::Unreachable))
         } else {
             (self.now + 1, Ok(Envelope { sender: to, incarnation: 1, body: answer, version: envelope.version, cluster: "c".into() }))
         };

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_protocol::io::{Fetch, FetchFault, Outbox};
+use gossip_cdn_protocol::io::{Fetch, FetchError, Outbox};
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::store::memory::BasicStore;
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, Payload, PublicKey, Record, Sha256Digest,
-    Stamp, StoreFault, VectorClock, Version,
+    Stamp, StoreError, VectorClock, Version,
 };
 
 /// Payloads that are missing.
@@ -43,7 +43,7 @@ impl Bereft {
 }
 
 impl BasicStore for Bereft {
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         let payload = Payload {
             hash: Self::hash(key.hash.0),
             sha256: Sha256Digest([0; 32]),
@@ -58,25 +58,25 @@ impl BasicStore for Bereft {
         Ok(Some(Record::from(vec![Version { stamp, origin, content: Content::Payload(payload), clock, more: Default::default() }])))
     }
 
-    fn keys(&self, _: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+    fn keys(&self, _: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         Ok(vec![])
     }
 
-    fn items(&self, _: RecordKey, _: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+    fn items(&self, _: RecordKey, _: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         Ok(vec![])
     }
 
-    fn holds(&self, _: ContentHash) -> Result<bool, StoreFault> {
+    fn holds(&self, _: ContentHash) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault> {
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
         let key = |n| RecordKey { hash: KeyHash(n), blob: BlobId(uuid::Uuid::from_u128(n.into())) };
         let first = after.map_or(0, |after| Self::number(after) + 1);
         Ok((first..MISSING).take(limit).map(|n| Missing { hash: Self::hash(n), size: 1, key: key(n) }).collect())
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreFault> {
+    fn payload_bytes(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
 }
@@ -94,7 +94,7 @@ fn asked_for(each: Option<u64>) -> usize {
         for Fetch { transfer, wants, .. } in std::mem::take(&mut fetches) {
             let is_there = |hash| each.is_some_and(|each| Bereft::number(hash).is_multiple_of(each));
             let results =
-                wants.iter().map(|want| (want.hash, if is_there(want.hash) { Ok(()) } else { Err(FetchFault::Absent) })).collect();
+                wants.iter().map(|want| (want.hash, if is_there(want.hash) { Ok(()) } else { Err(FetchError::Absent) })).collect();
             core.handle(now, Input::Fetched(transfer, results), &mut out);
         }
         for output in out {

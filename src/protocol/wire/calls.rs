@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BULK_CALL, BadBody, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest,
+    BULK_CALL, BodyError, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest,
     Keeps, Leaving, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, Receipts, RecordsAnswer,
     RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
@@ -42,7 +42,7 @@ macro_rules! calls {
         }
 
         impl Rules for Request {
-            fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+            fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
                 match self {
                     $(Self::$call(asked) => asked.validate(horizon),)*
                 }
@@ -59,7 +59,7 @@ macro_rules! calls {
         }
 
         impl Rules for Answer {
-            fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+            fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
                 match self {
                     $(Self::$answered(said) => said.validate(horizon),)*
                 }
@@ -187,13 +187,13 @@ fn read<'a, T: Deserialize<'a>, U>(json: &'a [u8], wrap: fn(T) -> U) -> Result<E
 }
 
 impl Rules for Box<HistoryCall> {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         Ok(self.ask.validate(horizon)?)
     }
 }
 
 impl Rules for Box<HistoryAnswer> {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         Ok(HistoryAnswer::validate(self, horizon)?)
     }
 }

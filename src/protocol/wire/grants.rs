@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BadBody, Rules, at_most};
+use super::{BodyError, Rules, at_most};
 use crate::model::grant::ledger::{LedgerEntry, MAX_COUNTING, MAX_KEPT, MAX_NAME};
 use crate::model::horizon::Horizon;
 
@@ -14,7 +14,7 @@ pub struct Grants {
 }
 
 impl Rules for Grants {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.entries.len(), MAX_KEPT)?;
         self.entries.iter().try_for_each(|entry| {
             at_most(entry.name.len(), MAX_NAME)?;

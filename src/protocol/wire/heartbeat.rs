@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::horizon::Horizon;
 use crate::model::ids::{NodeId, PublicKey};
-use crate::model::member::{BadMember, Member, MemberState};
+use crate::model::member::{Member, MemberError, MemberState};
 use crate::wire::VERSION;
 
 /// Longest datagram, in bytes. A cluster's name, an address and a key of the greatest lengths fit.
@@ -36,7 +36,7 @@ pub struct Heartbeat {
 
 /// Why a node ignores a datagram.
 #[derive(Debug, thiserror::Error)]
-pub enum Unheard {
+pub enum HeartbeatError {
     /// Longer than [`MAX_DATAGRAM`].
     #[error("the datagram is too long: {0} bytes")]
     TooLong(usize),
@@ -48,18 +48,18 @@ pub enum Unheard {
     Foreign,
     /// What it claims breaks a rule.
     #[error("{0}")]
-    BadClaim(#[from] BadMember),
+    InvalidClaim(#[from] MemberError),
 }
 
 impl Heartbeat {
     /// Reads a datagram and checks that it is of `cluster` and keeps the rules of a member claim.
-    pub fn read(datagram: &[u8], cluster: &str, horizon: Horizon) -> Result<Self, Unheard> {
+    pub fn read(datagram: &[u8], cluster: &str, horizon: Horizon) -> Result<Self, HeartbeatError> {
         if datagram.len() > MAX_DATAGRAM {
-            return Err(Unheard::TooLong(datagram.len()));
+            return Err(HeartbeatError::TooLong(datagram.len()));
         }
         let heartbeat: Self = serde_json::from_slice(datagram)?;
         if heartbeat.version != VERSION || heartbeat.cluster != cluster {
-            return Err(Unheard::Foreign);
+            return Err(HeartbeatError::Foreign);
         }
         heartbeat.claim().validate(horizon)?;
         Ok(heartbeat)
@@ -106,12 +106,15 @@ mod tests {
             change(&mut heartbeat);
             Heartbeat::read(&serde_json::to_vec(&heartbeat).expect("serialises"), "c", horizon()).expect_err("refused")
         };
-        assert!(matches!(refused(|heartbeat| heartbeat.cluster = "d".into()), Unheard::Foreign));
-        assert!(matches!(refused(|heartbeat| heartbeat.version += 1), Unheard::Foreign));
-        assert!(matches!(refused(|heartbeat| heartbeat.key = PublicKey([2; 32])), Unheard::BadClaim(BadMember::KeyMismatch)));
-        assert!(matches!(refused(|heartbeat| heartbeat.address = "x".into()), Unheard::BadClaim(BadMember::BadAddress)));
-        assert!(matches!(refused(|heartbeat| heartbeat.incarnation = u64::MAX), Unheard::BadClaim(BadMember::BadIncarnation(_))));
-        assert!(matches!(Heartbeat::read(&[b' '; MAX_DATAGRAM + 1], "c", horizon()), Err(Unheard::TooLong(_))));
+        assert!(matches!(refused(|heartbeat| heartbeat.cluster = "d".into()), HeartbeatError::Foreign));
+        assert!(matches!(refused(|heartbeat| heartbeat.version += 1), HeartbeatError::Foreign));
+        assert!(matches!(refused(|heartbeat| heartbeat.key = PublicKey([2; 32])), HeartbeatError::InvalidClaim(MemberError::KeyMismatch)));
+        assert!(matches!(refused(|heartbeat| heartbeat.address = "x".into()), HeartbeatError::InvalidClaim(MemberError::InvalidAddress)));
+        assert!(matches!(
+            refused(|heartbeat| heartbeat.incarnation = u64::MAX),
+            HeartbeatError::InvalidClaim(MemberError::InvalidIncarnation(_))
+        ));
+        assert!(matches!(Heartbeat::read(&[b' '; MAX_DATAGRAM + 1], "c", horizon()), Err(HeartbeatError::TooLong(_))));
     }
 
     proptest! {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{BadBody, MAX_MEMBERS, Rules, at_most};
+use super::{BodyError, MAX_MEMBERS, Rules, at_most};
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
-use crate::model::member::{BadMember, Member, is_base_url};
+use crate::model::member::{Member, MemberError, is_base_url};
 use crate::model::summary::Root;
 
 /// Opens an exchange of members. The receiver merges the claims and answers with a [`MemberList`] of the same extent.
@@ -47,13 +47,13 @@ pub struct MemberList {
 }
 
 impl Rules for MemberList {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         validate_members(&self.members, MAX_MEMBERS, horizon)
     }
 }
 
 impl Rules for MembersRequest {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         validate_members(&self.members, MAX_MEMBERS, horizon)
     }
 }
@@ -61,13 +61,13 @@ impl Rules for MembersRequest {
 impl Rules for Probed {}
 
 impl Rules for Probe {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
-        if is_base_url(&self.address) { Ok(()) } else { Err(BadMember::BadAddress.into()) }
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
+        if is_base_url(&self.address) { Ok(()) } else { Err(MemberError::InvalidAddress.into()) }
     }
 }
 
 /// Checks that no claim breaks a rule, and that there are at most `bound`.
-pub(super) fn validate_members(members: &[Member], bound: usize, horizon: Horizon) -> Result<(), BadBody> {
+pub(super) fn validate_members(members: &[Member], bound: usize, horizon: Horizon) -> Result<(), BodyError> {
     at_most(members.len(), bound)?;
     Ok(members.iter().try_for_each(|member| member.validate(horizon))?)
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BadBody, MAX_RECEIPTS, Rules, at_most};
+use super::{BodyError, MAX_RECEIPTS, Rules, at_most};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::version::VersionId;
@@ -57,7 +57,7 @@ pub struct PayloadsRequest {
 }
 
 impl Rules for Receipts {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.receipts.len(), MAX_RECEIPTS)
     }
 }

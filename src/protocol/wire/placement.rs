@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{BadBody, MAX_MEMBERS, Rules, at_most};
+use super::{BodyError, MAX_MEMBERS, Rules, at_most};
 use crate::model::horizon::Horizon;
 use crate::model::ids::ContentHash;
 use crate::model::keeping::Names;
@@ -28,19 +28,19 @@ pub struct Leaving {
 }
 
 impl Rules for Keeps {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.hashes.len(), MAX_COUNTED)
     }
 }
 
 impl Rules for Leaving {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.copies.len(), MAX_COUNTED)
     }
 }
 
 impl Rules for Layout {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.offers.len(), MAX_MEMBERS)?;
         horizon.counts(self.offers.values().map(|offer| offer.serial).chain(self.settings.map(|settings| settings.serial)))?;
         self.offers.values().flat_map(|offer| &offer.zone).try_for_each(|zone| at_most(zone.len(), MAX_ZONE))

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BadBody, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most, packed, validate_entries};
+use super::{BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most, packed, validate_entries};
 use crate::history::talk::Head;
 use crate::model::horizon::Horizon;
 use crate::model::item::{Item, KeyHash};
@@ -148,16 +148,16 @@ pub struct RecordsAnswer {
     pub seen: usize,
 }
 
-fn ordered(ordered: bool) -> Result<(), BadBody> {
-    if ordered { Ok(()) } else { Err(BadBody::Unordered) }
+fn ordered(ordered: bool) -> Result<(), BodyError> {
+    if ordered { Ok(()) } else { Err(BodyError::Unordered) }
 }
 
-fn exactly(found: usize, bound: usize) -> Result<(), BadBody> {
-    if found == bound { Ok(()) } else { Err(BadBody::TooMany { found, bound }) }
+fn exactly(found: usize, bound: usize) -> Result<(), BodyError> {
+    if found == bound { Ok(()) } else { Err(BodyError::TooMany { found, bound }) }
 }
 
 impl Rules for Digest {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         Ok(horizon.counts([self.root.count])?)
     }
 }
@@ -165,34 +165,34 @@ impl Rules for Digest {
 impl Rules for PartitionsRequest {}
 
 impl Rules for Compared {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts(self.root.map(|root| root.count))?;
         exactly(self.cells.len(), if self.root.is_some() && self.sketch.is_some() { FIRST_CELLS } else { 0 })
     }
 }
 
 impl Rules for CellsRequest {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.to, MAX_CELLS)?;
         ordered(self.from < self.to)
     }
 }
 
 impl Rules for CellsAnswer {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.cells.len(), MAX_CELLS)
     }
 }
 
 impl Rules for PartitionsAnswer {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts(self.roots.iter().map(|root| root.count))?;
         exactly(self.roots.len(), PARTITIONS)
     }
 }
 
 impl Rules for SketchesRequest {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.cells, MAX_CELLS)?;
         at_most(self.partitions.len(), PARTITIONS)?;
         at_most(self.partitions.len() * self.cells, MAX_CELLS_SENT)?;
@@ -201,34 +201,34 @@ impl Rules for SketchesRequest {
 }
 
 impl Rules for SketchesAnswer {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.cells.len(), MAX_CELLS_SENT)
     }
 }
 
 impl Rules for ItemsRequest {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.partitions.len(), PARTITIONS)?;
         ordered(self.partitions.is_sorted_by(|a, b| a < b))
     }
 }
 
 impl Rules for ItemsAnswer {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.items.len(), MAX_ITEMS)?;
         ordered(self.items.is_sorted())
     }
 }
 
 impl Rules for RecordsRequest {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.ask.len(), MAX_RECORDS)?;
         validate_entries(&self.give, MAX_RECORDS, horizon)
     }
 }
 
 impl Rules for RecordsAnswer {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         validate_entries(&self.give, MAX_RECORDS, horizon)
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BadBody, RecordEntry, Rules, SNAPSHOT_PAGE, validate_entries};
+use super::{BodyError, RecordEntry, Rules, SNAPSHOT_PAGE, validate_entries};
 use crate::model::horizon::Horizon;
 use crate::model::ids::BlobId;
 
@@ -29,13 +29,13 @@ pub struct SnapshotAnswer {
 }
 
 impl Rules for SnapshotRequest {
-    fn validate(&self, _: Horizon) -> Result<(), BadBody> {
-        if self.first <= self.last { Ok(()) } else { Err(BadBody::Unordered) }
+    fn validate(&self, _: Horizon) -> Result<(), BodyError> {
+        if self.first <= self.last { Ok(()) } else { Err(BodyError::Unordered) }
     }
 }
 
 impl Rules for SnapshotAnswer {
-    fn validate(&self, horizon: Horizon) -> Result<(), BadBody> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         validate_entries(&self.give, SNAPSHOT_PAGE, horizon)
     }
 }

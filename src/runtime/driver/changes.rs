@@ -3,7 +3,7 @@
 //! 1. A change to a record or a holder is published only once it is durable.
 //! 2. Publishing costs nothing without subscribers, and never blocks on one.
 
-use gossip_cdn_protocol::io::{Event, Fetch, FetchFault};
+use gossip_cdn_protocol::io::{Event, Fetch, FetchError};
 use gossip_cdn_protocol::wire::Request;
 use gossip_cdn_protocol::{BlobId, ContentHash, MemberState, NodeId, Persist, VersionId};
 use gossip_cdn_server::events::Feed;
@@ -91,7 +91,7 @@ impl Changes {
     }
 
     /// Announces the payloads that are here.
-    pub(super) fn fetched(&self, wanted: Vec<(ContentHash, Change)>, results: &[(ContentHash, Result<(), FetchFault>)]) {
+    pub(super) fn fetched(&self, wanted: Vec<(ContentHash, Change)>, results: &[(ContentHash, Result<(), FetchError>)]) {
         let came = |hash: &ContentHash| results.iter().any(|(found, result)| found == hash && result.is_ok());
         self.tell(wanted.into_iter().filter(|(hash, _)| came(hash)).map(|(_, change)| change));
     }

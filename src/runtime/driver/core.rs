@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{Fetch, Refusal, WriteFault};
+use gossip_cdn_protocol::io::{Fetch, Refusal, WriteError};
 use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
-use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreFault};
+use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreError};
 use gossip_cdn_store::{Generation, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -126,7 +126,7 @@ impl Core {
     }
 
     /// Ends the core because its store failed. The core answers all calls that wait.
-    pub(super) fn fail(&mut self, fault: StoreFault) {
+    pub(super) fn fail(&mut self, fault: StoreError) {
         let mut outputs = std::mem::take(&mut self.outputs);
         self.node.fail(fault, &mut outputs);
         self.perform_all(outputs);
@@ -172,9 +172,9 @@ impl Core {
             Message::Command(command, generation, reply) => {
                 let call = ClientCall(self.next_call);
                 if generation.is_some_and(|generation| generation != self.generation) {
-                    let fault = StoreFault("it was reopened after the payload arrived".to_owned());
+                    let fault = StoreError("it was reopened after the payload arrived".to_owned());
                     // The client may be gone.
-                    reply.send(Reply::Write(Err(WriteFault::Store(fault)))).ok();
+                    reply.send(Reply::Write(Err(WriteError::Store(fault)))).ok();
                     return;
                 }
                 self.leaving |= matches!(command, Command::Leave);

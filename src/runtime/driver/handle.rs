@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
-    AdoptFault, CallFault, ForgetFault, Holders, MemberView, NoHolder, Refusal, Said, Say, SayFault, Status, Write, WriteFault, Written,
+    AdoptError, CallError, ForgetError, Holders, MemberView, NoHolder, Refusal, Said, Say, SayError, Status, Write, WriteError, Written,
 };
 use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::model::grant::Invalid;
-use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerFault, PairSecret};
-use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutFault, PlacementStatus};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError, PairSecret};
+use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError, PlacementStatus};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
-use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreFault, VersionId};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreError, VersionId};
 use gossip_cdn_server::events::Feed;
 use gossip_cdn_store::{Generation, History, Store};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -109,20 +109,20 @@ impl Handle {
     /// Takes a message into the history. Resolves when the message is durable here. If `say` asks to wait, it resolves
     /// when the message is delivered or ordered (a majority has the decision, and readers here wait for the delivery),
     /// or at the timeout.
-    pub async fn say(&self, say: Say) -> Result<Said, SayFault> {
+    pub async fn say(&self, say: Say) -> Result<Said, SayError> {
         match self.command(Command::Say(say)).await {
             Ok(Reply::Say(result)) => result,
-            Ok(_) | Err(Stopped) => Err(SayFault::Store(StoreFault(Stopped.to_string()))),
+            Ok(_) | Err(Stopped) => Err(SayError::Store(StoreError(Stopped.to_string()))),
         }
     }
 
     /// Writes, deletes or restores a blob. Resolves when the write is durable on as many nodes as it asks for, or at
     /// its timeout. `generation` is the generation of the store in which the payload was stored here. In a later
     /// generation the write fails, because the payload may be missing.
-    pub async fn write(&self, write: Write, generation: Option<Generation>) -> Result<Written, WriteFault> {
+    pub async fn write(&self, write: Write, generation: Option<Generation>) -> Result<Written, WriteError> {
         match self.command_in(Command::Write(write), generation).await {
             Ok(Reply::Write(result)) => result,
-            Ok(_) | Err(Stopped) => Err(WriteFault::Store(StoreFault(Stopped.to_string()))),
+            Ok(_) | Err(Stopped) => Err(WriteError::Store(StoreError(Stopped.to_string()))),
         }
     }
 
@@ -172,19 +172,19 @@ impl Handle {
     }
 
     /// Changes the settings of the network, or drains this node.
-    pub async fn change_layout(&self, change: LayoutChange) -> Result<(), LayoutFault> {
-        let Ok(Reply::Layout(result)) = self.command(Command::Layout(change)).await else { return Err(LayoutFault::Stopped) };
+    pub async fn change_layout(&self, change: LayoutChange) -> Result<(), LayoutError> {
+        let Ok(Reply::Layout(result)) = self.command(Command::Layout(change)).await else { return Err(LayoutError::Stopped) };
         result
     }
 
     /// Introduces this node and the node at that address to each other.
-    pub async fn introduce(&self, address: String) -> Result<Result<Member, CallFault>, Stopped> {
+    pub async fn introduce(&self, address: String) -> Result<Result<Member, CallError>, Stopped> {
         let Reply::Introduce(result) = self.command(Command::Introduce(address)).await? else { return Err(Stopped) };
         Ok(result)
     }
 
     /// Issues, revokes or charges a grant.
-    pub async fn change_ledger(&self, change: LedgerChange) -> Result<Result<(), LedgerFault>, Stopped> {
+    pub async fn change_ledger(&self, change: LedgerChange) -> Result<Result<(), LedgerError>, Stopped> {
         let Reply::Ledger(result) = self.command(Command::Ledger(change)).await? else { return Err(Stopped) };
         Ok(result)
     }
@@ -228,13 +228,13 @@ impl Handle {
     }
 
     /// Forgets a member that is dead or has left.
-    pub async fn forget(&self, id: NodeId) -> Result<Result<Member, ForgetFault>, Stopped> {
+    pub async fn forget(&self, id: NodeId) -> Result<Result<Member, ForgetError>, Stopped> {
         let Reply::Forget(result) = self.command(Command::Forget(id)).await? else { return Err(Stopped) };
         Ok(result)
     }
 
     /// Expels a member from this closed network, or all nodes of its owner.
-    pub async fn expel(&self, id: NodeId, expulsion: Expulsion) -> Result<Result<Member, ForgetFault>, Stopped> {
+    pub async fn expel(&self, id: NodeId, expulsion: Expulsion) -> Result<Result<Member, ForgetError>, Stopped> {
         let Reply::Forget(result) = self.command(Command::Expel(id, expulsion)).await? else { return Err(Stopped) };
         Ok(result)
     }
@@ -250,10 +250,10 @@ impl Handle {
     }
 
     /// Moves this node from its history to the one with that id, durably.
-    pub async fn adopt_history(&self, id: uuid::Uuid) -> Result<Founding, AdoptFault> {
+    pub async fn adopt_history(&self, id: uuid::Uuid) -> Result<Founding, AdoptError> {
         match self.command(Command::AdoptHistory(id)).await {
             Ok(Reply::AdoptHistory(result)) => result,
-            Ok(_) | Err(Stopped) => Err(AdoptFault::Store(StoreFault(Stopped.to_string()))),
+            Ok(_) | Err(Stopped) => Err(AdoptError::Store(StoreError(Stopped.to_string()))),
         }
     }
 
@@ -263,7 +263,7 @@ impl Handle {
     }
 
     /// The message history of this node, if it has one. Waits until everything that was acknowledged so far is on disk.
-    pub async fn history(&self) -> Result<Option<History>, StoreFault> {
+    pub async fn history(&self) -> Result<Option<History>, StoreError> {
         let mut history_persists = self.history_persists.clone();
         let asked = history_persists.borrow().asked;
         // A driver that has ended asks for nothing more.

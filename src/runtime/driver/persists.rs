@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use gossip_cdn_protocol::model::calls::Token;
-use gossip_cdn_protocol::{Persist, StoreFault};
+use gossip_cdn_protocol::{Persist, StoreError};
 use gossip_cdn_store::{Room, Store};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ pub(super) struct Writing {
     pub(super) history: u64,
     /// What to announce if it is durable.
     pub(super) told: Vec<Change>,
-    durable: oneshot::Receiver<Result<(), StoreFault>>,
+    durable: oneshot::Receiver<Result<(), StoreError>>,
 }
 
 impl Persists {
@@ -109,11 +109,11 @@ impl Persists {
     }
 
     /// The next persist that is written or has failed, and its result.
-    pub(super) fn written(&mut self) -> Option<(Writing, Result<(), StoreFault>)> {
+    pub(super) fn written(&mut self) -> Option<(Writing, Result<(), StoreError>)> {
         let result = match self.writing.front_mut()?.durable.try_recv() {
             Ok(result) => result,
             Err(TryRecvError::Empty) => return None,
-            Err(TryRecvError::Closed) => Err(StoreFault("the writer has stopped".into())),
+            Err(TryRecvError::Closed) => Err(StoreError("the writer has stopped".into())),
         };
         Some((self.writing.pop_front()?, result))
     }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use gossip_cdn_protocol::io::CallFault;
+use gossip_cdn_protocol::io::CallError;
 
 /// The bootstrap nodes that did not take this node's last registration, and whether each refused it.
 #[derive(Debug, Clone, Default)]
@@ -12,9 +12,9 @@ pub(super) struct Registrations(Rc<RefCell<BTreeMap<String, bool>>>);
 
 impl Registrations {
     /// Notes the answer of the bootstrap node at `address`. Returns whether that is news.
-    pub(super) fn note<T>(&self, address: String, answer: &Result<T, CallFault>) -> bool {
+    pub(super) fn note<T>(&self, address: String, answer: &Result<T, CallError>) -> bool {
         let mut failed = self.0.borrow_mut();
-        let refused = answer.as_ref().err().map(|fault| matches!(fault, CallFault::Refused(_)));
+        let refused = answer.as_ref().err().map(|fault| matches!(fault, CallError::Refused(_)));
         let before = match refused {
             Some(refused) => failed.insert(address.clone(), refused),
             None => failed.remove(&address),
@@ -24,7 +24,7 @@ impl Registrations {
         }
         match answer {
             Ok(_) => tracing::info!(address, "the bootstrap node answers again"),
-            Err(CallFault::Refused(why)) => tracing::warn!(address, "the bootstrap node refuses this node: {why}"),
+            Err(CallError::Refused(why)) => tracing::warn!(address, "the bootstrap node refuses this node: {why}"),
             Err(_) => tracing::warn!(address, "the bootstrap node does not answer; this node keeps retrying, and continues without it"),
         }
         true
@@ -38,10 +38,10 @@ mod tests {
     #[test]
     fn only_a_change_is_news() {
         let registrations = Registrations::default();
-        let (silence, answer) = (Err(CallFault::Unreachable), Ok(()));
+        let (silence, answer) = (Err(CallError::Unreachable), Ok(()));
         let news = [&answer, &silence, &silence, &answer, &answer, &silence].map(|answer| registrations.note("a".into(), answer));
         assert_eq!(news, [false, true, false, true, false, true]);
         assert!(registrations.note("b".into(), &silence), "another one");
-        assert!(registrations.note("b".into(), &Err::<(), _>(CallFault::Refused("another cluster".into()))), "another reason");
+        assert!(registrations.note("b".into(), &Err::<(), _>(CallError::Refused("another cluster".into()))), "another reason");
     }
 }

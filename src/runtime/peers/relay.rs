@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::io::CallFault;
+use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::wire::{Envelope, PayloadRequest};
 use gossip_cdn_protocol::{ContentHash, Member};
 use gossip_cdn_store::{decode, groups};
@@ -66,16 +66,16 @@ impl Relay {
         Err(io::Error::other("no holder sends the payload"))
     }
 
-    async fn ask(&self, holder: &Member, range: &Range<u64>, is_patient: bool) -> Result<Bytes, CallFault> {
+    async fn ask(&self, holder: &Member, range: &Range<u64>, is_patient: bool) -> Result<Bytes, CallError> {
         let request = self.head.saying(PayloadRequest { hash: self.hash, offset: range.start, end: range.end });
         let url = url(self.head.sender, Some(holder.key_id()), &holder.address, "/gossip/payload");
         let body = json(&request.unnamed())?;
         for _ in 0..BUSY_TRIES {
             match post(&self.peers.nodes, &url, body.clone(), TIMEOUT).await {
-                Err(CallFault::Busy) if is_patient => tokio::time::sleep(BUSY_PAUSE).await,
+                Err(CallError::Busy) if is_patient => tokio::time::sleep(BUSY_PAUSE).await,
                 answer => return answer,
             }
         }
-        Err(CallFault::Busy)
+        Err(CallError::Busy)
     }
 }

@@ -25,7 +25,7 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::io::{Fetch, FetchFault};
+use gossip_cdn_protocol::io::{Fetch, FetchError};
 use gossip_cdn_protocol::model::calls::{Target, TransferId};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
@@ -76,7 +76,7 @@ impl Pace {
     }
 }
 
-type Results = Vec<(ContentHash, Result<(), FetchFault>)>;
+type Results = Vec<(ContentHash, Result<(), FetchError>)>;
 type TransferOrder = (Fetch, watch::Receiver<Rate>, oneshot::Sender<Results>);
 
 /// Passes the driver's fetches to the courier.
@@ -161,7 +161,7 @@ impl TransferWorker {
 
 /// The results if this node can store nothing.
 fn refused(fetch: &Fetch) -> Results {
-    fetch.wants.iter().map(|missing| (missing.hash, Err(FetchFault::Local))).collect()
+    fetch.wants.iter().map(|missing| (missing.hash, Err(FetchError::Local))).collect()
 }
 
 async fn carry(client: Client, store: Store, head: Envelope<()>, throttle: Throttle, fetch: Fetch, mut done: oneshot::Sender<Results>) {
@@ -195,31 +195,31 @@ async fn post<T: serde::Serialize>(
     path: &str,
     head: &Envelope<()>,
     body: T,
-) -> Result<awc::ClientResponse<impl Stream<Item = Result<Bytes, PayloadError>> + Unpin>, FetchFault> {
-    let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchFault::Local)?;
+) -> Result<awc::ClientResponse<impl Stream<Item = Result<Bytes, PayloadError>> + Unpin>, FetchError> {
+    let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchError::Local)?;
     let url = url(head.sender, holder.key, &holder.address, path);
     let request = client.post(url).content_type("application/json").no_decompress().timeout(IDLE).send_body(json);
-    let response = request.await.map_err(|_| FetchFault::Unreachable)?;
+    let response = request.await.map_err(|_| FetchError::Unreachable)?;
     match response.status().as_u16() {
         200 => Ok(response),
-        404 => Err(FetchFault::Absent),
+        404 => Err(FetchError::Absent),
         // The holder is there, but has too much to do or refuses.
-        _ => Err(FetchFault::Busy),
+        _ => Err(FetchError::Busy),
     }
 }
 
 /// The next piece of a body; `None` at its end, even if that comes too early: if the holder closes the connection, awc
-/// ends the body without an error. [`FetchFault::Unreachable`] if no piece comes for [`IDLE`], or the pace is not kept.
-async fn next<S>(body: &mut S, pace: &mut Pace) -> Result<Option<Bytes>, FetchFault>
+/// ends the body without an error. [`FetchError::Unreachable`] if no piece comes for [`IDLE`], or the pace is not kept.
+async fn next<S>(body: &mut S, pace: &mut Pace) -> Result<Option<Bytes>, FetchError>
 where
     S: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
     let now = Instant::now();
     // Check the deadline before the body: a holder that always has one more byte ready must not outrun it.
     if now >= pace.deadline {
-        return Err(FetchFault::Unreachable);
+        return Err(FetchError::Unreachable);
     }
-    match timeout_at(pace.deadline.min(now + IDLE), body.next()).await.map_err(|_| FetchFault::Unreachable)? {
+    match timeout_at(pace.deadline.min(now + IDLE), body.next()).await.map_err(|_| FetchError::Unreachable)? {
         Some(Err(fault)) => {
             tracing::debug!("a transfer was interrupted: {fault}");
             Ok(None)
@@ -239,11 +239,11 @@ async fn fetch_large(
     mut throttle: Throttle,
     holder: &Target,
     missing: &Missing,
-) -> Result<(), FetchFault> {
+) -> Result<(), FetchError> {
     let (begun, Missing { hash, size, .. }) = (store.clone(), missing.clone());
     // This blocks while it reads what an earlier run left of the payload.
     let incoming = spawn_blocking(move || begun.incoming(hash, size));
-    let mut incoming = incoming.await.map_err(|_| FetchFault::Local)?.map_err(|fault| local(missing, &fault))?;
+    let mut incoming = incoming.await.map_err(|_| FetchError::Local)?.map_err(|fault| local(missing, &fault))?;
     incoming.comes_from(holder.id);
     loop {
         tokio::select! {
@@ -254,13 +254,13 @@ async fn fetch_large(
             Next::Part(part) => part,
             Next::Whole => return incoming.finish().await.map_err(|fault| local(missing, &fault)),
             // The payload came another way, or is no longer needed. The holder is not at fault.
-            Next::Over => return incoming.finish().await.map_err(|_| FetchFault::Busy),
+            Next::Over => return incoming.finish().await.map_err(|_| FetchError::Busy),
         };
         let range = part.range();
         let fetching = fetch_part(client, store, head, holder, (missing, Arc::new(part)));
         match throttle.count(range.end - range.start, fetching).await {
             // Another transfer has the part, and this holder is too slow to get another one for now.
-            Err(PartError::Lost) if !incoming.is_over() => return Err(FetchFault::Busy),
+            Err(PartError::Lost) if !incoming.is_over() => return Err(FetchError::Busy),
             Ok(()) | Err(PartError::Lost) => {}
             Err(PartError::Failed(fault)) => return Err(fault),
         }
@@ -271,11 +271,11 @@ async fn fetch_large(
 enum PartError {
     /// The part stalled and went to another transfer, or is no longer needed.
     Lost,
-    Failed(FetchFault),
+    Failed(FetchError),
 }
 
-impl From<FetchFault> for PartError {
-    fn from(fault: FetchFault) -> Self {
+impl From<FetchError> for PartError {
+    fn from(fault: FetchError) -> Self {
         Self::Failed(fault)
     }
 }
@@ -315,20 +315,20 @@ async fn fetch_part(
         }
     };
     drop(pieces);
-    match receiving.await.map_err(|_| FetchFault::Local)? {
+    match receiving.await.map_err(|_| FetchError::Local)? {
         Ok(()) => Ok(()),
-        Err(ReceiveError::WrongBytes) => Err(FetchFault::WrongBytes.into()),
+        Err(ReceiveError::WrongBytes) => Err(FetchError::WrongBytes.into()),
         Err(ReceiveError::TakenOver) => Err(PartError::Lost),
         Err(ReceiveError::Ended) if part.is_lost() => Err(PartError::Lost),
-        Err(ReceiveError::Ended) if silent => Err(FetchFault::Unreachable.into()),
-        Err(ReceiveError::Ended) => Err(FetchFault::ShortBody.into()),
+        Err(ReceiveError::Ended) if silent => Err(FetchError::Unreachable.into()),
+        Err(ReceiveError::Ended) => Err(FetchError::ShortBody.into()),
         Err(ReceiveError::Local(fault)) => Err(local(missing, &fault).into()),
     }
 }
 
-fn local(missing: &Missing, fault: &dyn std::fmt::Display) -> FetchFault {
+fn local(missing: &Missing, fault: &dyn std::fmt::Display) -> FetchError {
     tracing::error!(hash = %missing.hash, "cannot store a payload: {fault}");
-    FetchFault::Local
+    FetchError::Local
 }
 
 /// The pieces of a body as a blocking reader.
@@ -366,12 +366,12 @@ async fn fetch_small(client: &Client, store: &Store, head: &Envelope<()>, holder
     let puts = hashes.iter().zip(found).map(|(hash, frame)| async move {
         let result = match frame {
             None => Err(cut),
-            Some(None) => Err(FetchFault::Absent),
+            Some(None) => Err(FetchError::Absent),
             Some(Some(bytes)) => store.put_verified(*hash, bytes).await.map_err(|fault| match fault {
-                PutError::WrongBytes => FetchFault::WrongBytes,
+                PutError::WrongBytes => FetchError::WrongBytes,
                 fault @ (PutError::TooLarge | PutError::Incomplete | PutError::Local(_) | PutError::Store(_)) => {
                     tracing::error!(%hash, "cannot store a payload: {fault}");
-                    FetchFault::Local
+                    FetchError::Local
                 }
             }),
         };
@@ -383,7 +383,7 @@ async fn fetch_small(client: &Client, store: &Store, head: &Envelope<()>, holder
 
 /// Reads the answer to a [`PayloadsRequest`] to its end or its limit. Also returns the fault for the payloads that are
 /// not in it.
-async fn read_batch<S>(response: &mut S, mut pace: Pace) -> (Bytes, FetchFault)
+async fn read_batch<S>(response: &mut S, mut pace: Pace) -> (Bytes, FetchError)
 where
     S: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
@@ -392,11 +392,11 @@ where
     let cut = loop {
         match next(response, &mut pace).await {
             Err(fault) => break fault,
-            Ok(None) => break FetchFault::ShortBody,
+            Ok(None) => break FetchError::ShortBody,
             Ok(Some(piece)) => body.extend_from_slice(&piece[..piece.len().min(most - body.len())]),
         }
         if body.len() == most {
-            break FetchFault::ShortBody;
+            break FetchError::ShortBody;
         }
     };
     (body.freeze(), cut)
@@ -459,10 +459,10 @@ mod tests {
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope { version: 1, cluster: "test".into(), sender, incarnation: 1, body: () };
         let ask = async |address: String| post(&client, &Target::new(None, address), "/gossip/payload", &head, ()).await.err();
-        for (status, fault) in [(404, FetchFault::Absent), (429, FetchFault::Busy), (503, FetchFault::Busy), (409, FetchFault::Busy)] {
+        for (status, fault) in [(404, FetchError::Absent), (429, FetchError::Busy), (503, FetchError::Busy), (409, FetchError::Busy)] {
             assert_eq!(ask(format!("{server}/{status}")).await, Some(fault), "{status}");
         }
-        assert_eq!(ask("http://127.0.0.1:1".to_owned()).await, Some(FetchFault::Unreachable));
+        assert_eq!(ask("http://127.0.0.1:1".to_owned()).await, Some(FetchError::Unreachable));
     }
 
     #[tokio::test(start_paused = true)]
@@ -474,7 +474,7 @@ mod tests {
                 Err(fault) => break fault,
             }
         };
-        assert_eq!(fault, FetchFault::Unreachable);
+        assert_eq!(fault, FetchError::Unreachable);
         assert_eq!(start.elapsed().as_secs(), GRACE.as_secs());
 
         let (mut pace, mut slow, mut bytes) = (Pace::start(), body(64 << 10, Duration::from_secs(1), 1000), 0);
@@ -488,9 +488,9 @@ mod tests {
     async fn what_a_silent_holder_sent_of_a_batch_is_taken_and_the_rest_is_no_misbehaviour() {
         let (mut batch, start) = (body(40, Duration::from_secs(1), 3).chain(body(40, 2 * IDLE, 1)), Instant::now());
         let (bytes, cut) = read_batch(&mut batch, Pace::start()).await;
-        assert_eq!((bytes.len(), cut), (120, FetchFault::Unreachable));
+        assert_eq!((bytes.len(), cut), (120, FetchError::Unreachable));
         assert_eq!(start.elapsed().as_secs(), 3 + IDLE.as_secs());
         let (bytes, cut) = read_batch(&mut body(40, Duration::ZERO, 3), Pace::start()).await;
-        assert_eq!((bytes.len(), cut), (120, FetchFault::ShortBody));
+        assert_eq!((bytes.len(), cut), (120, FetchError::ShortBody));
     }
 }

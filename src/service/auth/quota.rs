@@ -4,7 +4,7 @@
 //! published, so concurrent uploads to one node cannot exceed the quota together.
 
 use gossip_cdn_protocol::model::grant::Grant;
-use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerFault};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
 
 use super::Principal;
 use crate::{Error, Service};
@@ -44,6 +44,6 @@ impl UploadQuota {
     }
 
     fn check(&self, bytes: u64) -> Result<(), Error> {
-        if bytes > self.left { Err(LedgerFault::Spent(self.left).into()) } else { Ok(()) }
+        if bytes > self.left { Err(LedgerError::Spent(self.left).into()) } else { Ok(()) }
     }
 }

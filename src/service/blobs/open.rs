@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreFault};
+use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreError};
 use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -48,7 +48,7 @@ pub(super) struct Wanted {
 
 impl Blobs {
     /// The record of a blob. If the blob is unknown here, waits a moment, because the record may be on its way.
-    pub async fn record(&self, blob: BlobId) -> Result<Option<Record>, StoreFault> {
+    pub async fn record(&self, blob: BlobId) -> Result<Option<Record>, StoreError> {
         let until = Instant::now() + NEWS;
         loop {
             let record = self.store.blob(blob)?;
@@ -130,7 +130,7 @@ impl Wanted {
                 tracing::debug!(%error, "the object store did not send a payload");
                 Err(Error::RemoteTierUnavailable)
             }
-            Err(ReadError::Local(error)) => Err(StoreFault(error.to_string()).into()),
+            Err(ReadError::Local(error)) => Err(StoreError(error.to_string()).into()),
         }
     }
 

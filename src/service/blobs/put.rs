@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _};
-use gossip_cdn_protocol::io::{Write, WriteFault, Written};
+use gossip_cdn_protocol::io::{Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{BlobId, Payload};
@@ -69,7 +69,7 @@ impl Blobs {
     /// Refuses an upload of that size if its write would be refused: this node is being drained, or too few have room.
     pub async fn check_place(&self, size: u64) -> Result<(), Error> {
         let lack = self.driver.look(move |node, _| node.lack_of_place(size)).await.map_err(|_| Error::Stopped)?;
-        lack.map_or(Ok(()), |why| Err(WriteFault::NoPlace(why).into()))
+        lack.map_or(Ok(()), |why| Err(WriteError::NoPlace(why).into()))
     }
 
     fn check_room(&self, bytes: u64) -> Result<(), Error> {
@@ -125,7 +125,7 @@ impl Blobs {
         drop(pin);
         let written = written.map_err(|error| {
             // The disk may have become full since the upload began.
-            let is_full = matches!(error, WriteFault::Store(_)) && matches!(self.store.room_for(0), Ok(false));
+            let is_full = matches!(error, WriteError::Store(_)) && matches!(self.store.room_for(0), Ok(false));
             if is_full { Error::DiskFull } else { error.into() }
         })?;
         self.counts.uploads.inc();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{Write, WriteFault, Written};
+use gossip_cdn_protocol::io::{Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::store::Missing;
@@ -61,9 +61,9 @@ impl Condition {
 
     /// Fails if the condition does not hold for the winner last seen. A request with a name passes, because that winner
     /// may be its own earlier attempt.
-    pub fn check(&self) -> Result<(), WriteFault> {
+    pub fn check(&self) -> Result<(), WriteError> {
         match &self.rule {
-            Some(rule) if rule.name.is_none() && !rule.holds(self.seen) => Err(WriteFault::Unexpected(self.seen)),
+            Some(rule) if rule.name.is_none() && !rule.holds(self.seen) => Err(WriteError::Unexpected(self.seen)),
             Some(_) | None => Ok(()),
         }
     }
@@ -72,7 +72,7 @@ impl Condition {
 impl Blobs {
     /// Writes if the condition holds, which the history decides. See [`gossip_cdn_runtime::driver::Handle::write`] for
     /// `generation`.
-    pub(super) async fn write(&self, write: Write, condition: &Condition, generation: Option<Generation>) -> Result<Written, WriteFault> {
+    pub(super) async fn write(&self, write: Write, condition: &Condition, generation: Option<Generation>) -> Result<Written, WriteError> {
         self.driver.write(Write { condition: condition.rule.clone(), ..write }, generation).await
     }
 
@@ -113,7 +113,7 @@ impl Blobs {
         let write = Write { blob: Some(blob), change, condition: None, copies: copies.wanted, timeout: copies.timeout };
         for _ in 0..RESTORE_TRIES {
             match self.write(write.clone(), condition, None).await {
-                Err(WriteFault::NotHere(hash)) => self.fetch(blob, version, hash).await?,
+                Err(WriteError::NotHere(hash)) => self.fetch(blob, version, hash).await?,
                 done => return Ok(done?),
             }
         }

@@ -109,7 +109,7 @@ mod tests {
 
     use gossip_cdn_protocol::history::disk::{Founding, HistoryChange};
     use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
-    use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreFault, WallTime};
+    use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
 
     use super::*;
     use crate::Store;
@@ -122,7 +122,7 @@ mod tests {
         dir: tempfile::TempDir,
         faults: Faults,
         store: Store,
-        writer: JoinHandle<Result<(), StoreFault>>,
+        writer: JoinHandle<Result<(), StoreError>>,
         blobs: Vec<(u128, Vec<u8>)>,
         messages: u64,
         refused: usize,

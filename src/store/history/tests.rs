@@ -18,7 +18,7 @@ const ORIGINS: u8 = 3;
 
 impl Store {
     /// A history that the node belongs or belonged to.
-    fn history_of(&self, id: Uuid) -> Result<Option<History>, StoreFault> {
+    fn history_of(&self, id: Uuid) -> Result<Option<History>, StoreError> {
         reading(|| History::open(self.shared.view()?, id))
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use gossip_cdn_protocol::placement::parts::Parts;
-use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault};
+use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -138,8 +138,8 @@ impl Arrivals {
     }
 
     /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an earlier run left.
-    pub(crate) fn join(&self, shared: &Shared, hash: ContentHash, size: u64) -> Result<Arc<Arrival>, StoreFault> {
-        let no_room = |error: std::io::Error| StoreFault(format!("not enough space for payload {hash}: {error}"));
+    pub(crate) fn join(&self, shared: &Shared, hash: ContentHash, size: u64) -> Result<Arc<Arrival>, StoreError> {
+        let no_room = |error: std::io::Error| StoreError(format!("not enough space for payload {hash}: {error}"));
         if let Some(arrival) = self.join_known(hash, size)? {
             return Ok(arrival);
         }
@@ -174,7 +174,7 @@ impl Arrivals {
 
     /// Joins the known arrival of that size. Removes one of another size that has no transfers: one of the records
     /// lied.
-    fn join_known(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<Arrival>>, StoreFault> {
+    fn join_known(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<Arrival>>, StoreError> {
         let mut known = self.known.lock();
         if known.left.get(&hash).is_some_and(|left| left.size != size)
             && let Some(left) = known.left.remove(&hash)
@@ -191,7 +191,7 @@ impl Arrivals {
             return Ok(Some(arrival));
         }
         if state.transfers > 0 {
-            return Err(StoreFault(format!("payload {hash} is already being transferred with a different size")));
+            return Err(StoreError(format!("payload {hash} is already being transferred with a different size")));
         }
         arrival.discard(&state);
         drop(state);

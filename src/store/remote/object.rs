@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
-use gossip_cdn_protocol::{ContentHash, NodeId, StoreFault};
+use gossip_cdn_protocol::{ContentHash, NodeId, StoreError};
 use parking_lot::Mutex;
 
 use super::{MAX_RECALLS, ObjectName, RemoteLink};
@@ -29,13 +29,13 @@ pub(crate) struct RemoteObject {
 
 impl Shared {
     /// The object of a payload, if it is offloaded. This makes no request.
-    pub(crate) fn object(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<RemoteObject>>, StoreFault> {
+    pub(crate) fn object(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<RemoteObject>>, StoreError> {
         if self.usage.lock().remote.is_none() {
             return Ok(None);
         }
         let Some(serial) = reading(|| Ok(self.view()?.get(tables::OFFLOADED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
         let link =
-            Arc::clone(self.remote.get().ok_or_else(|| StoreFault("the payload is in an object store that is not configured".to_owned()))?);
+            Arc::clone(self.remote.get().ok_or_else(|| StoreError("the payload is in an object store that is not configured".to_owned()))?);
         let (me, name) = (self.identity.lock().id, ObjectName { hash, serial });
         Ok(Some(Arc::new(RemoteObject { link, me, name, size, window: Mutex::default() })))
     }

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bao_tree::io::sync::ReadAt as _;
-use gossip_cdn_protocol::{ContentHash, StoreFault};
+use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +75,7 @@ impl Steps {
 
 impl Store {
     /// The payload after `behind`, in the order of hashes.
-    pub fn next_payload(&self, behind: Option<ContentHash>) -> Result<Option<ContentHash>, StoreFault> {
+    pub fn next_payload(&self, behind: Option<ContentHash>) -> Result<Option<ContentHash>, StoreError> {
         let start = behind.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
         reading(|| {
             let view = self.shared.view()?;
@@ -85,7 +85,7 @@ impl Store {
     }
 
     /// Begins to check a payload. Blocks.
-    pub fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreFault> {
+    pub fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreError> {
         let shared = &self.shared;
         let mut reading = match payloads::open(shared, None, hash)? {
             None if shared.damages.is_noted(hash) => return Ok(Inspection::Damaged),
@@ -99,7 +99,7 @@ impl Store {
             Some(PayloadReader::File { file, size }) => match FirstReading::of(shared, hash, size, Medium::File(file)) {
                 Ok(Some(reading)) => reading,
                 Ok(None) => return Ok(Inspection::Damaged),
-                Err(error) => return Err(StoreFault(format!("cannot open the file of payload {hash}: {error}"))),
+                Err(error) => return Err(StoreError(format!("cannot open the file of payload {hash}: {error}"))),
             },
         };
         // A spare file may go at any time, so it counts only if its object is there too.
@@ -112,7 +112,7 @@ impl Store {
                     shared.note_damage(hash, Evidence::Object(object.name));
                     return Ok(Inspection::Damaged);
                 }
-                Err(error) => return Err(StoreFault(format!("cannot read the object of payload {hash}: {error}"))),
+                Err(error) => return Err(StoreError(format!("cannot read the object of payload {hash}: {error}"))),
             }
         }
         reading.groups = Arc::new(Groups::new(reading.size()));
@@ -134,18 +134,18 @@ impl Store {
     }
 
     /// How many rows of records are damaged. Blocks while it checks all of them.
-    pub fn damaged_rows(&self) -> Result<usize, StoreFault> {
+    pub fn damaged_rows(&self) -> Result<usize, StoreError> {
         reading(|| rows::check(|| self.shared.view(), &self.shared.hasher)).map(|checked| checked.damaged.len())
     }
 
     /// The progress of a scrub that was stored last.
-    pub fn scrub(&self) -> Result<Option<ScrubState>, StoreFault> {
+    pub fn scrub(&self) -> Result<Option<ScrubState>, StoreError> {
         reading(|| self.shared.view()?.meta(tables::SCRUB))
     }
 
     /// Stores the progress of a scrub. It is durable when this returns.
-    pub async fn keep_scrub(&self, state: &ScrubState) -> Result<(), StoreFault> {
-        let json = tables::to_json(&[], state).map_err(|error: Error| StoreFault(error.to_string()))?;
+    pub async fn keep_scrub(&self, state: &ScrubState) -> Result<(), StoreError> {
+        let json = tables::to_json(&[], state).map_err(|error: Error| StoreError(error.to_string()))?;
         self.shared.queue.ask(|reply| Request::Scrub(json, reply)).await
     }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use gossip_cdn_protocol::{ContentHash, StoreFault};
+use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 
 use super::checkpoint::{self, Checkpoint, Checkpointed};
@@ -31,7 +31,7 @@ pub(crate) struct Committer {
     shared: Arc<Shared>,
     pub(crate) journal: Journal,
     /// The error after which nothing is written any more.
-    pub(crate) error: Option<StoreFault>,
+    pub(crate) error: Option<StoreError>,
     checkpoint: Option<Checkpoint>,
 }
 
@@ -79,10 +79,10 @@ impl Committer {
         shared.pins.spare_all();
         shared.database.open_read_only(shared.folder.database());
         let why = shared.database.health().degraded().map_or_else(|| error.to_string(), |degraded| degraded.why);
-        self.error = Some(StoreFault(why));
+        self.error = Some(StoreError(why));
     }
 
-    pub(crate) fn reopen(&mut self) -> Result<(), StoreFault> {
+    pub(crate) fn reopen(&mut self) -> Result<(), StoreError> {
         if let Err(error) = self.await_checkpoint() {
             self.fail(&error);
         }
@@ -282,6 +282,6 @@ pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
     shared.pins.spare(&outcome.collected);
 }
 
-fn answer_all(batch: Vec<Request>, result: &Result<(), StoreFault>) {
+fn answer_all(batch: Vec<Request>, result: &Result<(), StoreError>) {
     batch.into_iter().for_each(|request| answer(request, result.clone()));
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::model::record::record_size;
-use gossip_cdn_protocol::{ContentHash, Persist, StoreFault};
+use gossip_cdn_protocol::{ContentHash, Persist, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -22,7 +22,7 @@ const BEHIND: usize = 1 << 20;
 const MEMBER_BYTES: usize = 1024;
 
 /// Gets the result of a change.
-pub type Reply = oneshot::Sender<Result<(), StoreFault>>;
+pub type Reply = oneshot::Sender<Result<(), StoreError>>;
 
 /// A payload whose bytes are here: in this value if it is small, else durably in its file.
 pub(crate) struct PayloadRow {
@@ -163,7 +163,7 @@ impl Queue {
     }
 
     /// Queues a request. Waits for room.
-    pub(crate) async fn send(&self, request: Request) -> Result<(), StoreFault> {
+    pub(crate) async fn send(&self, request: Request) -> Result<(), StoreError> {
         let Some(sender) = self.sender() else { return Err(refuse(request)) };
         let Ok(permit) = sender.reserve().await else { return Err(refuse(request)) };
         // Count the request only now: a caller that gives up waiting for room has queued nothing.
@@ -173,10 +173,10 @@ impl Queue {
     }
 
     /// Queues a request, and waits until it is done.
-    pub(crate) async fn ask(&self, request: impl FnOnce(Reply) -> Request) -> Result<(), StoreFault> {
+    pub(crate) async fn ask(&self, request: impl FnOnce(Reply) -> Request) -> Result<(), StoreError> {
         let (reply, done) = oneshot::channel();
         self.send(request(reply)).await?;
-        done.await.unwrap_or_else(|_| Err(StoreFault("the writer thread has stopped".to_owned())))
+        done.await.unwrap_or_else(|_| Err(StoreError("the writer thread has stopped".to_owned())))
     }
 
     /// Wakes the writer. A full queue needs no wake-up: its next batch looks at everything anyway.
@@ -199,13 +199,13 @@ impl Queue {
 }
 
 /// Refuses a request, because the queue is closed.
-fn refuse(request: Request) -> StoreFault {
-    let error = StoreFault("the store is closed".to_owned());
+fn refuse(request: Request) -> StoreError {
+    let error = StoreError("the store is closed".to_owned());
     answer(request, Err(error.clone()));
     error
 }
 
-pub(crate) fn answer(request: Request, result: Result<(), StoreFault>) {
+pub(crate) fn answer(request: Request, result: Result<(), StoreError>) {
     if let Some(reply) = request.reply()
         && reply.send(result).is_err()
     {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::Command;
-use gossip_cdn_protocol::io::{Reply, WriteFault, Written};
+use gossip_cdn_protocol::io::{Reply, WriteError, Written};
 use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World, key};
@@ -33,12 +33,12 @@ fn reply(world: &mut World, call: Option<ClientCall>) -> Reply {
     }
 }
 
-fn write(world: &mut World, host: usize, wish: Wish) -> Result<Written, WriteFault> {
+fn write(world: &mut World, host: usize, wish: Wish) -> Result<Written, WriteError> {
     let call = world.write(host, wish);
     result(reply(world, call)).expect("the reply to a write")
 }
 
-fn result(reply: Reply) -> Option<Result<Written, WriteFault>> {
+fn result(reply: Reply) -> Option<Result<Written, WriteError>> {
     if let Reply::Write(result) = reply { Some(result) } else { None }
 }
 
@@ -56,7 +56,7 @@ fn of_three_that_create_at_three_nodes_one_does() {
     let calls = [0, 1, 2].map(|host| world.write(host, take(host as u64)));
     let results = calls.map(|call| result(reply(&mut world, call)).unwrap());
     let winner = results.iter().position(Result::is_ok).unwrap() as u64;
-    assert_eq!(results.iter().filter(|result| **result == Err(WriteFault::Unexpected(take(winner).hash()))).count(), 2);
+    assert_eq!(results.iter().filter(|result| **result == Err(WriteError::Unexpected(take(winner).hash()))).count(), 2);
     assert_held_by(&mut world, winner);
 }
 
@@ -116,9 +116,9 @@ fn a_crash_at_any_moment_leaves_one_decision_and_its_bytes() {
 fn a_minority_changes_nothing_once_it_knows_and_keeps_what_it_has_sent_before() {
     let mut world = voters();
     let cut = world.split([2]);
-    assert_eq!(write(&mut world, 2, take(1)), Err(WriteFault::Undecided));
+    assert_eq!(write(&mut world, 2, take(1)), Err(WriteError::Undecided));
     world.run_for(20 * SECOND);
-    assert_eq!(write(&mut world, 2, Wish::put_key("other", 2, 10).over(None)), Err(WriteFault::NoMajority));
+    assert_eq!(write(&mut world, 2, Wish::put_key("other", 2, 10).over(None)), Err(WriteError::NoMajority));
     world.crash(2, Unsynced::Keep(0));
     world.start(2);
     world.mend(cut);
@@ -131,7 +131,7 @@ fn a_client_that_cannot_wait_still_keeps_the_bytes_until_its_message_does() {
     let mut world = voters();
     let call = world.write(1, take(1));
     world.ask(1, Command::Conclude);
-    assert_eq!(result(reply(&mut world, call)), Some(Err(WriteFault::Undecided)));
+    assert_eq!(result(reply(&mut world, call)), Some(Err(WriteError::Undecided)));
     assert_held_by(&mut world, 1);
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::history::disk::Place;
 use gossip_cdn_protocol::history::message::Channel;
-use gossip_cdn_protocol::io::{Command, Reply, Said, SayFault, Standing};
+use gossip_cdn_protocol::io::{Command, Reply, Said, SayError, Standing};
 use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_sim::world::{Again, Unsynced};
 use gossip_cdn_sim::{Latency, Model, World};
@@ -119,7 +119,7 @@ fn a_voter_that_is_put_back_takes_another_key_and_what_it_says_then_is_delivered
         assert_ne!(world.id(1), was, "it finds out where it was not told, {again:?}");
         for call in calls {
             let reply = world.reply(call);
-            assert!(matches!(reply, Some(Reply::Say(Ok(_) | Err(SayFault::KeyTaken)))), "{reply:?}");
+            assert!(matches!(reply, Some(Reply::Say(Ok(_) | Err(SayError::KeyTaken)))), "{reply:?}");
         }
         let (said, delivered) = world.messages();
         assert!(delivered >= said - 2, "{delivered} of {said}");

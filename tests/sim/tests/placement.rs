@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutFault};
+use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::world::Unsynced;
@@ -151,7 +151,7 @@ fn a_guest_neither_changes_the_settings_nor_gets_the_founders_last_copy() {
     world.run_for(seconds(15));
     let mut world = filled(world);
     let call = world.ask(1, Command::Layout(LayoutChange::Settings(None, Some(0)))).expect("the host runs");
-    assert_eq!((world.reply(call), copies(&world)), (Some(Reply::Layout(Err(LayoutFault::Guest))), (2, 2)));
+    assert_eq!((world.reply(call), copies(&world)), (Some(Reply::Layout(Err(LayoutError::Guest))), (2, 2)));
     world.drain(0, true);
     world.run_for(seconds(60));
     assert_eq!((copies(&world), kept_at(&world, 0)), ((3, 3), BLOBS));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::history::message::{Body, Channel};
-use gossip_cdn_protocol::io::{Counters, ForgetFault, Reply, Said, Say, Standing, WriteFault, Written};
+use gossip_cdn_protocol::io::{Counters, ForgetError, Reply, Said, Say, Standing, WriteError, Written};
 use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::{BlobId, Command, Content, MemberState, Record};
 use gossip_cdn_sim::world::Unsynced;
@@ -187,7 +187,7 @@ fn a_version_whose_bytes_are_not_here_is_not_restored() {
     let written = write(&mut world, 0, Wish::put(Some(blob(1)), 1, 1 << 30));
     assert!(!world.holds_winner(1, blob(1)), "a gibibyte is under way");
     let call = world.write(1, Wish::restore(blob(1), written.version));
-    assert!(matches!(reply(&mut world, call), Some(Reply::Write(Err(WriteFault::NotHere(_))))));
+    assert!(matches!(reply(&mut world, call), Some(Reply::Write(Err(WriteError::NotHere(_))))));
 }
 
 /// Found by seed 936.
@@ -201,7 +201,7 @@ fn a_version_that_waits_for_the_disk_is_not_restored() {
     let call = world.write(0, Wish::restore(blob(2), queued));
     assert_eq!(reply(&mut world, call), None, "even a refusal does not tell of what the disk does not have");
     world.run_for(seconds(1));
-    assert!(matches!(reply(&mut world, call), Some(Reply::Write(Err(WriteFault::NotHere(_))))), "{first:?}");
+    assert!(matches!(reply(&mut world, call), Some(Reply::Write(Err(WriteError::NotHere(_))))), "{first:?}");
     world.run_for(seconds(10));
     assert_at_rest(&world);
 }
@@ -257,7 +257,7 @@ fn state(world: &mut World, host: usize, other: usize) -> Option<MemberState> {
 fn who_is_forgotten_stays_so_everywhere_and_is_a_member_again_when_it_comes_back() {
     let mut world = network(5);
     let call = world.ask(0, Command::Forget(world.id(4)));
-    assert_eq!(reply(&mut world, call), Some(Reply::Forget(Err(ForgetFault::Live))), "it is alive");
+    assert_eq!(reply(&mut world, call), Some(Reply::Forget(Err(ForgetError::Live))), "it is alive");
     world.crash(4, Unsynced::KeepAll);
     world.run_for(seconds(30));
     let call = world.ask(0, Command::Forget(world.id(4)));

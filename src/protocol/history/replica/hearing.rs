@@ -10,7 +10,7 @@ use crate::history::sending;
 use crate::history::talk::{Ask, HistoryAnswer, HistoryCall, Letter, Piece};
 use crate::history::transaction::{Line, Signal};
 use crate::model::calls::PeerCall;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
@@ -35,7 +35,7 @@ impl Replica {
         call: PeerCall,
         said: HistoryCall,
         out: &mut Vec<Effect>,
-    ) -> Result<(), StoreFault> {
+    ) -> Result<(), StoreError> {
         let ours = self.founding.is_some_and(|founding| founding.id == said.history || is_planted(Bug::HistoriesMerged));
         if self.joining || !ours {
             out.push(Effect::Answer(call, HistoryAnswer::Elsewhere(self.head())));

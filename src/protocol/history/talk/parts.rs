@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::{Ask, HistoryAnswer, Holdings, Known, Letter, MAX_PIECES, MAX_SLOTS, Piece, Traces, Update, UpdateMe};
 use crate::history::causal::{MAX_PENDING, MAX_TOLD, Tell};
 use crate::history::epoch::MAX_VOTERS;
-use crate::history::message::{BadMessage, Channel, MAX_ORIGINS, Message, MessageId};
+use crate::history::message::{Channel, MAX_ORIGINS, Message, MessageError, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch, Entry, MAX_AHEAD, MAX_BATCH, Step, Vote};
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
@@ -35,16 +35,16 @@ pub enum Part<'a> {
 }
 
 impl Part<'_> {
-    fn validate(self, horizon: Horizon) -> Result<(), BadMessage> {
+    fn validate(self, horizon: Horizon) -> Result<(), MessageError> {
         match self {
             Self::Message(channel, message) if message.id.channel == channel => message.validate(horizon),
             Self::Name(id) if id.channel == Channel::Causal => Ok(horizon.counts([id.sequence])?),
-            Self::Message(..) | Self::Name(_) => Err(BadMessage::WrongChannel),
+            Self::Message(..) | Self::Name(_) => Err(MessageError::WrongChannel),
             Self::Ballot(Ballot { round: number, .. }) | Self::Number(number) => Ok(horizon.counts([number])?),
             Self::Traces(Traces { causal, ordered, ballot, slot }) => {
                 Ok(horizon.counts([*causal, *ordered, *slot].into_iter().chain(ballot.map(|ballot| ballot.round)))?)
             }
-            Self::List(length, most) if length > most => Err(BadMessage::TooMany),
+            Self::List(length, most) if length > most => Err(MessageError::TooMany),
             Self::List(..) => Ok(()),
         }
     }
@@ -55,7 +55,7 @@ type See<'a, E> = &'a mut dyn FnMut(Part<'_>) -> Result<(), E>;
 
 impl Ask {
     /// Checks a call that came from another node.
-    pub fn validate(&self, horizon: Horizon) -> Result<(), BadMessage> {
+    pub fn validate(&self, horizon: Horizon) -> Result<(), MessageError> {
         self.each(&mut |part| part.validate(horizon))
     }
 
@@ -94,7 +94,7 @@ impl Ask {
 
 impl HistoryAnswer {
     /// Checks an answer that came from another node.
-    pub fn validate(&self, horizon: Horizon) -> Result<(), BadMessage> {
+    pub fn validate(&self, horizon: Horizon) -> Result<(), MessageError> {
         self.each(&mut |part| part.validate(horizon))
     }
 
@@ -191,7 +191,7 @@ mod tests {
         let [causal, ordered] = [Channel::Causal, Channel::Ordered].map(|channel| message(1, channel, 1, &[]));
         let ask = |ask: Ask| ask.validate(Horizon::at(NOW));
         let tell = |tell| ask(Ask::Tell(Letter { tell, slots: BTreeMap::new() }));
-        let wrong = Err(BadMessage::WrongChannel);
+        let wrong = Err(MessageError::WrongChannel);
         assert_eq!(tell(Tell { messages: vec![causal.clone()], holds: vec![causal.id], ..Tell::default() }), Ok(()));
         assert_eq!(tell(Tell { messages: vec![ordered.clone()], ..Tell::default() }), wrong);
         assert_eq!(tell(Tell { holds: vec![ordered.id], ..Tell::default() }), wrong);
@@ -225,7 +225,7 @@ mod tests {
             Ask::Seat(far),
             Ask::Settle(far),
         ] {
-            assert!(matches!(ask.validate(Horizon::at(NOW)), Err(BadMessage::Number(_))), "{ask:?}");
+            assert!(matches!(ask.validate(Horizon::at(NOW)), Err(MessageError::Number(_))), "{ask:?}");
         }
         for answer in [
             HistoryAnswer::Vote(Vote::Refused { promised: ballot }),
@@ -233,7 +233,7 @@ mod tests {
             HistoryAnswer::Versions(known),
             HistoryAnswer::Update(Update { pieces: vec![], next: Some(far) }),
         ] {
-            assert!(matches!(answer.validate(Horizon::at(NOW)), Err(BadMessage::Number(_))), "{answer:?}");
+            assert!(matches!(answer.validate(Horizon::at(NOW)), Err(MessageError::Number(_))), "{answer:?}");
         }
     }
 }

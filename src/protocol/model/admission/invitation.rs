@@ -78,7 +78,7 @@ pub(super) enum Invited {
 /// A text that is no invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is no invitation, or not all of it: copy the whole text that `gossip-cdn invite` prints after --join")]
-pub struct BadInvitation;
+pub struct InvitationError;
 
 impl Invitation {
     /// The owner of the nodes that come with it.
@@ -117,12 +117,12 @@ impl fmt::Display for Invitation {
 }
 
 impl FromStr for Invitation {
-    type Err = BadInvitation;
+    type Err = InvitationError;
 
-    fn from_str(text: &str) -> Result<Self, BadInvitation> {
-        let bytes = text.trim().strip_prefix(FORMAT).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok()).ok_or(BadInvitation)?;
+    fn from_str(text: &str) -> Result<Self, InvitationError> {
+        let bytes = text.trim().strip_prefix(FORMAT).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok()).ok_or(InvitationError)?;
         let whole = bytes.split_last_chunk().filter(|(bytes, sum)| checksum(bytes) == **sum);
-        whole.and_then(|(bytes, _)| Unread(bytes).invitation()).ok_or(BadInvitation)
+        whole.and_then(|(bytes, _)| Unread(bytes).invitation()).ok_or(InvitationError)
     }
 }
 

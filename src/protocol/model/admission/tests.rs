@@ -81,7 +81,7 @@ fn a_text_that_was_cut_or_changed_anywhere_is_no_invitation() {
             }
         };
         for broken in [text.chars().take(at).collect::<String>(), text.char_indices().map(other).collect()] {
-            assert_eq!(broken.parse::<Invitation>(), Err(BadInvitation), "{broken}");
+            assert_eq!(broken.parse::<Invitation>(), Err(InvitationError), "{broken}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Grant, GrantId, Invalid};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
 
@@ -60,7 +60,7 @@ pub enum LedgerChange {
 
 /// Why the ledger was not changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LedgerFault {
+pub enum LedgerError {
     /// [`MAX_CURRENT`] grants have not reached their end.
     Full,
     /// The ledger has no such grant.
@@ -70,7 +70,7 @@ pub enum LedgerFault {
     /// [`MAX_COUNTING`] other nodes count bytes for the grant.
     TooManyNodes,
     /// The disk failed.
-    Store(StoreFault),
+    Store(StoreError),
 }
 
 /// The grants of one owner, as one node knows them.
@@ -156,24 +156,24 @@ impl Ledger {
     }
 
     /// Makes a change at the node `me`. A fault leaves the ledger as it was.
-    pub fn apply(&mut self, change: LedgerChange, me: NodeId, now: WallTime) -> Result<(), LedgerFault> {
+    pub fn apply(&mut self, change: LedgerChange, me: NodeId, now: WallTime) -> Result<(), LedgerError> {
         match change {
             LedgerChange::Issue(entry) => {
                 if self.0.values().filter(|entry| entry.grant.until > now).count() >= MAX_CURRENT {
-                    return Err(LedgerFault::Full);
+                    return Err(LedgerError::Full);
                 }
                 self.merge(vec![*entry]);
             }
-            LedgerChange::Revoke(id) => self.0.get_mut(&id).ok_or(LedgerFault::Unknown)?.revoked = true,
+            LedgerChange::Revoke(id) => self.0.get_mut(&id).ok_or(LedgerError::Unknown)?.revoked = true,
             LedgerChange::Charge(grant, bytes) => {
                 if let Some(left) = self.bytes_left(&grant).filter(|left| *left < bytes) {
-                    return Err(LedgerFault::Spent(left));
+                    return Err(LedgerError::Spent(left));
                 }
                 let mut entry = self.entry(grant.id).cloned().unwrap_or_else(|| LedgerEntry::new(grant));
                 let used = entry.used.entry(me).or_default();
                 *used = used.saturating_add(bytes);
                 if entry.used.len() > MAX_COUNTING {
-                    return Err(LedgerFault::TooManyNodes);
+                    return Err(LedgerError::TooManyNodes);
                 }
                 self.merge(vec![entry]);
             }
@@ -234,7 +234,7 @@ mod tests {
         ledger.merge((1..=MAX_KEPT as u64).map(|id| LedgerEntry::new(grant(id, 9))).collect());
         assert_eq!((ledger.entry(GrantId(0)), ledger.check(&grant(0, 5), NOW)), (None, Err(Invalid::Revoked)));
         let issue = LedgerChange::Issue(Box::new(LedgerEntry::new(grant(5000, 20))));
-        assert_eq!(ledger.apply(issue.clone(), node(0), NOW), Err(LedgerFault::Full));
+        assert_eq!(ledger.apply(issue.clone(), node(0), NOW), Err(LedgerError::Full));
         assert_eq!(ledger.apply(issue, node(0), WallTime(9)), Ok(()));
         assert_eq!((ledger.entries().len(), ledger.check(&grant(5000, 20), WallTime(9))), (MAX_KEPT, Ok(())));
     }
@@ -244,8 +244,8 @@ mod tests {
         let mut ledger = Ledger::default();
         let mut charge = |at, bytes| ledger.apply(LedgerChange::Charge(grant(1, 9), bytes), node(at), NOW);
         assert!((0..MAX_COUNTING).all(|at| charge(at, 2).is_ok()));
-        assert_eq!(charge(MAX_COUNTING, 1), Err(LedgerFault::TooManyNodes));
-        assert_eq!((charge(0, 5), charge(0, 4)), (Err(LedgerFault::Spent(4)), Ok(())));
+        assert_eq!(charge(MAX_COUNTING, 1), Err(LedgerError::TooManyNodes));
+        assert_eq!((charge(0, 5), charge(0, 4)), (Err(LedgerError::Spent(4)), Ok(())));
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! A node that finds that another node has its key.
 
 use crate::history::conflict::Conflict;
-use crate::io::{Command, Input, Output, Refusal, Reply, SayFault, WriteFault};
+use crate::io::{Command, Input, Output, Refusal, Reply, SayError, WriteError};
 use crate::model::calls::{ClientCall, PeerCall};
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId, PublicKey};
 use crate::model::member::{Member, MemberState};
 use crate::model::record::Record;
@@ -103,9 +103,9 @@ fn nothing_leaves_under_an_identity_that_was_given_up_and_whoever_waits_is_told(
     assert_eq!(given(&mut node, 2, rumor(deleted(1, 5))), std::slice::from_ref(&stopped), "though an exchange was due");
     assert_eq!(node.deadline(), None);
     let late = given(&mut node, 9, Input::Command(ClientCall(3), Command::Write(write(1))));
-    assert_eq!(late, [Output::Reply(ClientCall(3), Reply::Write(Err(WriteFault::KeyTaken)))]);
+    assert_eq!(late, [Output::Reply(ClientCall(3), Reply::Write(Err(WriteError::KeyTaken)))]);
     let late = given(&mut node, 9, Input::Command(ClientCall(4), Command::Say(say())));
-    assert_eq!(late, [Output::Reply(ClientCall(4), Reply::Say(Err(SayFault::KeyTaken)))]);
+    assert_eq!(late, [Output::Reply(ClientCall(4), Reply::Say(Err(SayError::KeyTaken)))]);
     assert!(node.status(at(9)).is_ok(), "how it is can be read all the while");
     assert_eq!(given(&mut node, 9, members(2, member(3, 1, 3))), std::slice::from_ref(&stopped));
     assert_eq!(given(&mut node, 9, Input::Tick), []);
@@ -127,7 +127,7 @@ fn a_disk_that_refuses_while_the_identity_ends_stops_the_node_instead() {
     let out = given(&mut node, 0, Input::Command(ClientCall(1), Command::Write(write)));
     let token = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.token) } else { None });
     given(&mut node, 0, rumor(deleted(1, 5)));
-    let out = given(&mut node, 0, Input::Persisted(token.expect("a write is persisted"), Err(StoreFault("full".into()))));
+    let out = given(&mut node, 0, Input::Persisted(token.expect("a write is persisted"), Err(StoreError("full".into()))));
     assert!(matches!(out.last(), Some(Output::Stop(_))) && conflict(&out).is_none(), "{out:?}");
 }
 

@@ -1,6 +1,6 @@
 //! A node with heartbeats on the local network.
 
-use crate::io::{CallFault, Command, Input, Output};
+use crate::io::{CallError, Command, Input, Output};
 use crate::model::calls::{ClientCall, OwnCall};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::member::MemberState;
@@ -77,7 +77,7 @@ fn who_falls_silent_is_called_at_once_and_told_to_others_only_if_that_fails() {
         let call = called(&tick(&mut node, 481))[0].0;
         assert_ne!(call, first[0].0);
         assert_eq!(states(&mut node, 482), [(MemberState::Suspect, MemberState::Alive)], "suspected here, and only here");
-        let answer = if answers { CallFault::Busy } else { CallFault::Unreachable };
+        let answer = if answers { CallError::Busy } else { CallError::Unreachable };
         let again = called(&given(&mut node, 490, Input::Answered(call, Err(answer.clone()))));
         assert_eq!(again.len(), usize::from(!answers), "with nobody else to ask, it is called once more itself");
         again.into_iter().for_each(|(call, _)| drop(given(&mut node, 490, Input::Answered(call, Err(answer.clone())))));

@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::MAX_CALLS_AT_ONCE;
 use super::serving::{MAX_SCANNED, scan_all, sketch_of};
 use crate::io::Counters;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::item::{Item, KeyHash};
 use crate::model::sketch::{Cell, Decoder, MAX_CELLS, Progress, Side, Sketch, cells_for};
 use crate::model::summary::{PARTITIONS, Root, Summary};
@@ -209,7 +209,7 @@ impl Finding {
         theirs: &[Cell],
         records: &Records<S>,
         counters: &mut Counters,
-    ) -> Result<Found, StoreFault> {
+    ) -> Result<Found, StoreError> {
         let mut found = vec![];
         let mut sketches = theirs.chunks_exact(length);
         for (n, partition) in partitions.iter().enumerate() {
@@ -242,7 +242,7 @@ impl Finding {
         answer: &ItemsAnswer,
         records: &Records<S>,
         counters: &mut Counters,
-    ) -> Result<Found, StoreFault> {
+    ) -> Result<Found, StoreError> {
         counters.items_compared += answer.items.len() as u64;
         let ours = scan_all(partitions, KeyHash(from), records)?;
         let next = [answer.next, ours.next].into_iter().flatten().min();

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::io::Refusal;
-use crate::model::error::StoreFault;
+use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::{Item, KeyHash, RecordKey, first_key, next_key};
 use crate::model::record::record_size;
@@ -110,7 +110,7 @@ impl Served {
 }
 
 /// Sketches of the first of the partitions asked for, as many as may be read at once.
-pub fn sketches_of<S: Store>(request: &SketchesRequest, records: &Records<S>) -> Result<SketchesAnswer, StoreFault> {
+pub fn sketches_of<S: Store>(request: &SketchesRequest, records: &Records<S>) -> Result<SketchesAnswer, StoreError> {
     let (mut cells, mut scanned): (Vec<Cell>, u64) = (Vec::new(), 0);
     for partition in &request.partitions {
         scanned = scanned.saturating_add(records.summary().partitions()[usize::from(*partition)].count);
@@ -123,7 +123,7 @@ pub fn sketches_of<S: Store>(request: &SketchesRequest, records: &Records<S>) ->
 }
 
 /// A sketch of one partition as it is now.
-pub(super) fn sketch_of<S: Store>(partition: u8, length: usize, records: &Records<S>) -> Result<Sketch, StoreFault> {
+pub(super) fn sketch_of<S: Store>(partition: u8, length: usize, records: &Records<S>) -> Result<Sketch, StoreError> {
     let mut sketch = Sketch::new(records.summary().sketch().hasher().clone(), length);
     for item in scan(KeyHash::first_of(partition), partition, usize::MAX, records)?.items {
         sketch.insert(item.bits());
@@ -132,14 +132,14 @@ pub(super) fn sketch_of<S: Store>(partition: u8, length: usize, records: &Record
 }
 
 /// A page of the items of those partitions.
-pub fn items_of<S: Store>(request: &ItemsRequest, records: &Records<S>) -> Result<ItemsAnswer, StoreFault> {
+pub fn items_of<S: Store>(request: &ItemsRequest, records: &Records<S>) -> Result<ItemsAnswer, StoreError> {
     let mut answer = scan_all(&request.partitions, KeyHash(request.from.unwrap_or(0)), records)?;
     answer.items.sort_unstable();
     Ok(answer)
 }
 
 /// The items of those partitions from `from` on, as many as a message may carry.
-pub(super) fn scan_all<S: Store>(partitions: &[u8], from: KeyHash, records: &Records<S>) -> Result<ItemsAnswer, StoreFault> {
+pub(super) fn scan_all<S: Store>(partitions: &[u8], from: KeyHash, records: &Records<S>) -> Result<ItemsAnswer, StoreError> {
     let mut items = Vec::new();
     for partition in partitions.iter().filter(|partition| **partition >= from.partition()) {
         let limit = wire::MAX_ITEMS.saturating_sub(items.len());
@@ -153,7 +153,7 @@ pub(super) fn scan_all<S: Store>(partitions: &[u8], from: KeyHash, records: &Rec
 }
 
 /// The items of one partition from `from` on, which lies in it; `limit` at most.
-fn scan<S: Store>(from: KeyHash, partition: u8, limit: usize, records: &Records<S>) -> Result<ItemsAnswer, StoreFault> {
+fn scan<S: Store>(from: KeyHash, partition: u8, limit: usize, records: &Records<S>) -> Result<ItemsAnswer, StoreError> {
     let mut items: Vec<Item> = Vec::new();
     let mut start = Some(first_key(from));
     while let Some(key) = start {
@@ -174,7 +174,7 @@ fn scan<S: Store>(from: KeyHash, partition: u8, limit: usize, records: &Records<
 }
 
 /// Takes records from the front of `keys` until a message is full. Skips those that may not leave yet.
-pub fn fill<S: Store>(keys: &mut VecDeque<RecordKey>, records: &Records<S>) -> Result<Vec<RecordEntry>, StoreFault> {
+pub fn fill<S: Store>(keys: &mut VecDeque<RecordKey>, records: &Records<S>) -> Result<Vec<RecordEntry>, StoreError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while let Some(key) = keys.front() {
         if let Some(record) = records.shareable(*key)? {
@@ -191,7 +191,7 @@ pub fn fill<S: Store>(keys: &mut VecDeque<RecordKey>, records: &Records<S>) -> R
 }
 
 /// The records of those key hashes as they are now: as many as fit into a message, in the order asked.
-pub fn records_of<S: Store>(ask: &[KeyHash], records: &Records<S>) -> Result<RecordsAnswer, StoreFault> {
+pub fn records_of<S: Store>(ask: &[KeyHash], records: &Records<S>) -> Result<RecordsAnswer, StoreError> {
     let (mut give, mut bytes, mut seen) = (Vec::new(), 0, 0);
     for hash in ask.iter().take(wire::MAX_RECORDS) {
         let mut keys: VecDeque<RecordKey> = records.keys(*hash)?.into();

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::cas::write::ConditionalWrite;
 use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::io::{Write, WriteFault, Written};
+use gossip_cdn_protocol::io::{Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Record, Stamp, Version, VersionId};
 
@@ -88,7 +88,7 @@ impl Checker {
     }
 
     /// The client of a conditional write gets its answer.
-    pub(crate) fn on_judged(&mut self, write: &Write, result: &Result<Written, WriteFault>) {
+    pub(crate) fn on_judged(&mut self, write: &Write, result: &Result<Written, WriteError>) {
         let (Some(condition), Some(blob)) = (&write.condition, write.blob) else { return };
         let request = condition.request(&write.change);
         match result {
@@ -106,7 +106,7 @@ impl Checker {
                 });
                 self.require(is_right, || format!("version {id} of {blob} lacks its client's content, or breaks its condition"));
             }
-            Err(WriteFault::Unexpected(_) | WriteFault::Deleted(_) | WriteFault::Unknown) => self.on_result(request, None),
+            Err(WriteError::Unexpected(_) | WriteError::Deleted(_) | WriteError::Unknown) => self.on_result(request, None),
             Err(_) => {}
         }
     }

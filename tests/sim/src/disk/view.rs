@@ -15,7 +15,7 @@ use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{ContentHash, Record, Store, StoreFault};
+use gossip_cdn_protocol::{ContentHash, Record, Store, StoreError};
 
 use super::Platter;
 use crate::plant::Plant;
@@ -25,63 +25,63 @@ use crate::plant::Plant;
 pub(crate) struct View(pub(super) Rc<RefCell<Platter>>);
 
 impl Store for View {
-    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreFault> {
+    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreError> {
         Ok(self.0.borrow().decisions.get(&subject).copied())
     }
 
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreFault> {
+    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError> {
         Ok(self.0.borrow().ledger.clone())
     }
 
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreFault> {
+    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         Ok(self.0.borrow().lookup(key))
     }
 
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreFault> {
+    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         let platter = self.0.borrow();
         Ok(platter.items(first_key(hash)).map(|(key, _)| key).take_while(|key| key.hash == hash).collect())
     }
 
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreFault> {
+    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
         let platter = self.0.borrow();
         Ok(platter.items(from).take(limit).collect())
     }
 
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         let platter = self.0.borrow();
         Ok(platter.rows.contains_key(&hash) || platter.plant == Some(Plant::HoldsEverything))
     }
 
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreFault> {
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
         let platter = self.0.borrow();
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         Ok(platter.missing.range((from, Bound::Unbounded)).take(limit).map(|(_, missing)| missing.clone()).collect())
     }
 
-    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreFault> {
+    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreError> {
         let platter = self.0.borrow();
         Ok(platter.owners.get(&hash).into_iter().flat_map(|(_, keys)| keys).filter(|key| key.hash >= from).take(limit).copied().collect())
     }
 
-    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreFault> {
+    fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         let platter = self.0.borrow();
         Ok(platter.rows.get(&hash).map(|size| LocalCopy { size: *size, is_kept: !platter.cache.contains(&hash) }))
     }
 
-    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreFault> {
+    fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError> {
         Ok(self.0.borrow().names(hash))
     }
 
-    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         Ok(self.0.borrow().owners.range((from, Bound::Unbounded)).take(limit).map(|(hash, _)| *hash).collect())
     }
 
-    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreFault> {
+    fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
         Ok(self.0.borrow().damaged.iter().take(limit).copied().collect())
     }
 
-    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreFault> {
+    fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.0.borrow().awaits(hash))
     }
 
@@ -95,11 +95,11 @@ impl Store for View {
         self.0.borrow().space()
     }
 
-    fn layout(&self) -> Result<Layout, StoreFault> {
+    fn layout(&self) -> Result<Layout, StoreError> {
         Ok(self.0.borrow().layout.clone())
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreFault> {
+    fn payload_bytes(&self) -> Result<u64, StoreError> {
         Ok(self.0.borrow().payload_bytes)
     }
 
@@ -117,35 +117,35 @@ impl Store for View {
 }
 
 impl HistoryStore for View {
-    fn remembered(&self) -> Result<Remembered, StoreFault> {
+    fn remembered(&self) -> Result<Remembered, StoreError> {
         self.0.borrow().history.remembered()
     }
 
-    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreFault> {
+    fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError> {
         self.0.borrow().history.slots(from, limit)
     }
 
-    fn link(&self, slot: u64) -> Result<Option<Link>, StoreFault> {
+    fn link(&self, slot: u64) -> Result<Option<Link>, StoreError> {
         self.0.borrow().history.link(slot)
     }
 
-    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreFault> {
+    fn ballot(&self, slot: u64) -> Result<Option<Ballot>, StoreError> {
         self.0.borrow().history.ballot(slot)
     }
 
-    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreFault> {
+    fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, StoreError> {
         self.0.borrow().history.places(from, limit)
     }
 
-    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreFault> {
+    fn place(&self, id: MessageId) -> Result<Option<Place>, StoreError> {
         self.0.borrow().history.place(id)
     }
 
-    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreFault> {
+    fn message(&self, id: MessageId) -> Result<Option<Message>, StoreError> {
         self.0.borrow().history.message(id)
     }
 
-    fn first_index_after(&self, slot: u64) -> Result<u64, StoreFault> {
+    fn first_index_after(&self, slot: u64) -> Result<u64, StoreError> {
         self.0.borrow().history.first_index_after(slot)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use gossip_cdn_protocol::history::message::{Body, Channel};
-use gossip_cdn_protocol::io::{CallFault, Fetch, FetchFault, Refusal, Say};
+use gossip_cdn_protocol::io::{CallError, Fetch, FetchError, Refusal, Say};
 use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Kind, Request};
@@ -191,7 +191,7 @@ impl Arena {
     fn call(&mut self, from: usize, call: OwnCall, address: &str, request: &Envelope<Request>) {
         let kind = request.body.kind();
         let Some(mut to) = (0..NODES).find(|host| self::address(*host) == address) else {
-            return self.queue.push_back((from, Input::Answered(call, Err(CallFault::Unreachable))));
+            return self.queue.push_back((from, Input::Answered(call, Err(CallError::Unreachable))));
         };
         if self.rng.random_ratio(1, 16) {
             to = self.rng.random_range(0..NODES);
@@ -211,7 +211,7 @@ impl Arena {
                     self.queue.push_back((host, Input::Request(peer_call, request.clone())));
                 }
             }
-            Err(fault) => self.queue.push_back((from, Input::Answered(call, Err(CallFault::Malformed(fault.to_string()))))),
+            Err(fault) => self.queue.push_back((from, Input::Answered(call, Err(CallError::Malformed(fault.to_string()))))),
         }
     }
 
@@ -223,10 +223,10 @@ impl Arena {
                 let lie = self.lie(&answer);
                 self.survived.lies += u64::from(lie.is_some());
                 let told = lie.map_or(Ok(answer), |json| kind.read_answer(&json));
-                told.map_err(|fault| CallFault::Malformed(fault.to_string()))
+                told.map_err(|fault| CallError::Malformed(fault.to_string()))
             }
-            Err(Refusal::Busy { .. }) => Err(CallFault::Busy),
-            Err(refusal) => Err(CallFault::Refused(refusal.to_string())),
+            Err(Refusal::Busy { .. }) => Err(CallError::Busy),
+            Err(refusal) => Err(CallError::Refused(refusal.to_string())),
         };
         self.queue.push_back((host, Input::Answered(call, told)));
     }
@@ -249,7 +249,7 @@ impl Arena {
             if comes {
                 self.hosts[number].disk.queue_payload(want.hash, Bytes { seed: 0, size: want.size }, None);
             }
-            results.push((want.hash, if comes { Ok(()) } else { Err(FetchFault::Absent) }));
+            results.push((want.hash, if comes { Ok(()) } else { Err(FetchError::Absent) }));
         }
         self.sync(number);
         self.queue.push_back((number, Input::Fetched(fetch.transfer, results)));

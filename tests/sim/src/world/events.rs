@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{CallFault, Fetch};
+use gossip_cdn_protocol::io::{CallError, Fetch};
 use gossip_cdn_protocol::model::calls::{OwnCall, TransferId};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Request};
 use gossip_cdn_protocol::{ContentHash, Input};
@@ -27,13 +27,13 @@ pub(super) enum Event {
         request: Envelope<Request>,
         bytes: u64,
     },
-    Answered(Life, OwnCall, Result<Envelope<Answer>, CallFault>, u64),
+    Answered(Life, OwnCall, Result<Envelope<Answer>, CallError>, u64),
     Join {
         from: Life,
         call: OwnCall,
         join: Envelope<Join>,
     },
-    Joined(Life, OwnCall, Result<Introduction, CallFault>),
+    Joined(Life, OwnCall, Result<Introduction, CallError>),
     Serve {
         from: usize,
         to: Life,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use gossip_cdn_protocol::io::{Counters, FetchFault};
+use gossip_cdn_protocol::io::{Counters, FetchError};
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, Invitation};
 use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, TransferId};
 use gossip_cdn_protocol::model::item::RecordKey;
@@ -37,7 +37,7 @@ pub(super) struct Landing {
     pub(super) open: usize,
     /// The payloads that become cache.
     pub(super) cache: Vec<ContentHash>,
-    pub(super) results: Vec<(ContentHash, Result<(), FetchFault>)>,
+    pub(super) results: Vec<(ContentHash, Result<(), FetchError>)>,
 }
 
 /// A peer's request.

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{Reply, WriteFault};
+use gossip_cdn_protocol::io::{Reply, WriteError};
 use gossip_cdn_protocol::model::calls::ClientCall;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
@@ -99,7 +99,7 @@ impl World {
                 contender.phase = Phase::Holding;
                 contenders.taken += 1;
             }
-            Ok(_) | Err(WriteFault::Unexpected(_) | WriteFault::Deleted(_) | WriteFault::Unknown) => contender.phase = Phase::Idle,
+            Ok(_) | Err(WriteError::Unexpected(_) | WriteError::Deleted(_) | WriteError::Unknown) => contender.phase = Phase::Idle,
             Err(_) => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_protocol::io::{CallFault, Event as Noted, Misbehaviour, Refusal, Reply, Written};
+use gossip_cdn_protocol::io::{CallError, Event as Noted, Misbehaviour, Refusal, Reply, Written};
 use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::item::RecordKey;
@@ -79,8 +79,8 @@ impl World {
                 }
                 self.on_noted(number, &event);
             }
-            Output::Stop(fault) => {
-                self.note(Some(number), format_args!("core ends: {fault}"));
+            Output::Stop(error) => {
+                self.note(Some(number), format_args!("core ends: {error}"));
                 let life = self.hosts[number].this_life();
                 self.at(self.now, Event::Stop(life));
                 self.at(self.now + 100_000, Event::Start(number));
@@ -170,7 +170,7 @@ impl World {
                     let (blob, version) = (transcript::blob(written.blob), self.transcript.version_id(written.version));
                     format!("{blob} is {version}, on {} nodes", written.copies)
                 }
-                Reply::Write(Err(fault)) => format!("not written: {fault:?}"),
+                Reply::Write(Err(error)) => format!("not written: {error:?}"),
                 Reply::Want(result) => format!("wanted: {result:?}"),
                 Reply::Holders(holders) => format!("{} holders", holders.as_ref().map_or(0, |holders| holders.holders.len())),
                 Reply::Count(counts) => format!("copies {counts:?}"),
@@ -370,7 +370,7 @@ impl World {
         // TLS ends a call to a member that has another key by now, before anything is sent.
         let there = to.map(|to| &self.hosts[to]).filter(|host| host.core.is_some() && Some(host.id) == target.id);
         if let Some(found) = there.map(|host| host.key_id).filter(|found| Some(*found) != target.key) {
-            self.at(self.now + HANDSHAKE, Event::Answered(life, call, Err(CallFault::AnotherNode(found)), 0));
+            self.at(self.now + HANDSHAKE, Event::Answered(life, call, Err(CallError::AnotherNode(found)), 0));
             return;
         }
         let arrival = to.and_then(|to| {
@@ -386,7 +386,7 @@ impl World {
             self.network.carry(parcel, self.now, &mut self.rng, &mut self.tally).map(|at| (to, at))
         });
         let patience = if arrival.is_some() { micros(kind.patience()) } else { CONNECT_TIMEOUT };
-        self.at(self.now + patience, Event::Answered(life, call, Err(CallFault::Unreachable), 0));
+        self.at(self.now + patience, Event::Answered(life, call, Err(CallError::Unreachable), 0));
         match arrival {
             Some((to, at)) => drop(self.at(at, Event::Request { to, back: Some((life, call)), request, bytes })),
             None if to.is_none() => self.acted(FaultKind::NewAddress),
@@ -405,7 +405,7 @@ impl World {
                     &mut self.tally,
                 )
             {
-                self.at(at, Event::Answered(life, call, Err(CallFault::Unreachable), 0));
+                self.at(at, Event::Answered(life, call, Err(CallError::Unreachable), 0));
             }
             return;
         }
@@ -447,16 +447,16 @@ impl World {
             Ok(answer) => Ok(answer),
             Err(Refusal::Busy { .. } | Refusal::Stopped { .. }) => {
                 self.report.busy += 1;
-                Err(CallFault::Busy)
+                Err(CallError::Busy)
             }
             // The host called an address that was another's and is its own now, or it is one of two hosts with the same
             // key.
             Err(refusal @ Refusal::FromSelf) if self.checker.has_doubts() || back.is_none_or(|((caller, _), _)| caller == number) => {
-                Err(CallFault::Refused(refusal.to_string()))
+                Err(CallError::Refused(refusal.to_string()))
             }
             // In a closed network, news of a member may come after the member itself.
-            Err(refusal @ Refusal::NotAdmitted(_)) => Err(CallFault::Refused(refusal.to_string())),
-            Err(refusal) if is_hostile => Err(CallFault::Refused(refusal.to_string())),
+            Err(refusal @ Refusal::NotAdmitted(_)) => Err(CallError::Refused(refusal.to_string())),
+            Err(refusal) if is_hostile => Err(CallError::Refused(refusal.to_string())),
             Err(refusal) => {
                 self.checker.fail(format!("n{number} refuses a peer: {refusal}"));
                 return;
@@ -494,7 +494,7 @@ impl World {
         }
     }
 
-    pub(super) fn answered(&mut self, life: Life, call: OwnCall, mut result: Result<Envelope<Answer>, CallFault>, bytes: u64) {
+    pub(super) fn answered(&mut self, life: Life, call: OwnCall, mut result: Result<Envelope<Answer>, CallError>, bytes: u64) {
         if !self.lives(life) {
             return;
         }
@@ -506,7 +506,7 @@ impl World {
         if self.transcript.is_on() {
             let (from, text) = match &result {
                 Ok(answer) => (self.transcript.node(answer.sender), self.transcript.answer(&answer.body)),
-                Err(fault) => ("nobody".into(), format!("{fault:?}")),
+                Err(error) => ("nobody".into(), format!("{error:?}")),
             };
             self.note(Some(life.0), format_args!("<- {from}  {text}"));
         }
@@ -532,7 +532,7 @@ impl World {
         self.note(Some(number), format_args!("-> bootstrap  join"));
         let life = self.hosts[number].this_life();
         self.hosts[number].calls.insert(call, None);
-        self.at(self.now + JOIN_TIMEOUT, Event::Joined(life, call, Err(CallFault::Unreachable)));
+        self.at(self.now + JOIN_TIMEOUT, Event::Joined(life, call, Err(CallError::Unreachable)));
         if let Some(at) = self.network.carry(
             Parcel { from: number, to: BOOTSTRAP_HOST, half: Half::Request, bytes: 0 },
             self.now,
@@ -569,13 +569,13 @@ impl World {
         }
     }
 
-    pub(super) fn joined(&mut self, life: Life, call: OwnCall, result: Result<Introduction, CallFault>) {
+    pub(super) fn joined(&mut self, life: Life, call: OwnCall, result: Result<Introduction, CallError>) {
         if !self.lives(life) || self.hosts[life.0].calls.remove(&call).is_none() {
             return;
         }
         if self.transcript.is_on() {
             let text =
-                result.as_ref().map_or_else(|fault| format!("{fault:?}"), |introduction| self.transcript.members(&introduction.members));
+                result.as_ref().map_or_else(|error| format!("{error:?}"), |introduction| self.transcript.members(&introduction.members));
             self.note(Some(life.0), format_args!("<- bootstrap  [{text}]"));
         }
         self.report.joins.answered += u64::from(result.is_ok());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use gossip_cdn_protocol::model::calls::ClientCall;
-use gossip_cdn_protocol::{Command, ContentHash, Input, Node, StoreFault};
+use gossip_cdn_protocol::{Command, ContentHash, Input, Node, StoreError};
 use rand::{Rng, RngExt};
 
 use super::locks::Contenders;
@@ -297,7 +297,7 @@ impl World {
     fn refuse_persist(&mut self, host: usize) {
         let Some(token) = self.hosts[host].disk.next_persist().filter(|_| self.hosts[host].core.is_some()) else { return };
         self.acted(FaultKind::DiskFault);
-        self.input(host, Input::Persisted(token, Err(StoreFault("simulated".into()))));
+        self.input(host, Input::Persisted(token, Err(StoreError("simulated".into()))));
         let stopped = self.hosts[host].core.as_ref().is_some_and(|core| Node::deadline(core).is_none());
         self.checker.require(stopped, || format!("n{host} goes on after a persist failed"));
         // The steps that waited for the disk are lost with the core.

@@ -1,6 +1,6 @@
 //! Carries payloads from a holder's disk to the disk of the host that fetches them.
 
-use gossip_cdn_protocol::io::{Fetch, FetchFault};
+use gossip_cdn_protocol::io::{Fetch, FetchError};
 use gossip_cdn_protocol::model::calls::TransferId;
 use gossip_cdn_protocol::placement::transfer::{Lane, MAX_RUNNING};
 use gossip_cdn_protocol::{ContentHash, Input, NodeId};
@@ -29,7 +29,7 @@ impl World {
         }
         let life = host.this_life();
         let silence = fetch.wants.iter().map(|missing| (missing.hash, Arrived::Unreachable)).collect();
-        let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchFault::Unreachable))).collect();
+        let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchError::Unreachable))).collect();
         host.fetches.insert(fetch.transfer);
         let size = fetch.wants[0].size;
         let lane = Lane::of(size, fetch.rate.is_some(), !fetch.cache.is_empty());
@@ -108,7 +108,7 @@ impl World {
             let full = self.hosts[to.0].full;
             self.meter_payload(to.0, hash, arrived);
             let result = match arrived {
-                Arrived::Bytes(bytes) if full || !self.hosts[to.0].disk.fits(bytes.size) => Err(FetchFault::Local),
+                Arrived::Bytes(bytes) if full || !self.hosts[to.0].disk.fits(bytes.size) => Err(FetchError::Local),
                 Arrived::Bytes(_) if plant == Some(Plant::FetchedWithoutBytes) => Ok(()),
                 Arrived::Bytes(bytes) if bytes.hash() == hash || plant == Some(Plant::UnverifiedBytes) => {
                     landing.open += 1;
@@ -120,10 +120,10 @@ impl World {
                     self.hosts[to.0].disk.queue_payload(hash, Bytes { size: bytes.size / 2, ..bytes }, Some(transfer));
                     Ok(())
                 }
-                Arrived::Bytes(_) => Err(FetchFault::WrongBytes),
-                Arrived::Short(_) => Err(FetchFault::ShortBody),
-                Arrived::Absent => Err(FetchFault::Absent),
-                Arrived::Unreachable => Err(FetchFault::Unreachable),
+                Arrived::Bytes(_) => Err(FetchError::WrongBytes),
+                Arrived::Short(_) => Err(FetchError::ShortBody),
+                Arrived::Absent => Err(FetchError::Absent),
+                Arrived::Unreachable => Err(FetchError::Unreachable),
             };
             landing.results.push((hash, result));
         }
