@@ -16,7 +16,7 @@ use crate::history::replica::{self, Replica, World};
 use crate::io::{Output, WriteError, Written};
 use crate::membership::Membership;
 use crate::model::admission::Credentials;
-use crate::model::calls::{ClientCall, Token};
+use crate::model::calls::{ClientCall, PersistId};
 use crate::model::condition::{Decision, Subject};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::item::RecordKey;
@@ -34,10 +34,10 @@ pub(crate) struct Cas {
     /// Clients that wait for the delivery of their message.
     sent: BTreeMap<MessageId, (Writer, ConditionalWrite)>,
     /// Clients that wait until that persist has saved the decision of that history.
-    decided: VecDeque<(Token, Writer, NodeId, Option<Decision>)>,
+    decided: VecDeque<(PersistId, Writer, NodeId, Option<Decision>)>,
     /// The decisions on their way to the disk, each with the last persist that carries it. The history bounds them: it
     /// fetches nothing while many of its persists are under way.
-    unsaved: BTreeMap<Subject, (Decision, Token)>,
+    unsaved: BTreeMap<Subject, (Decision, PersistId)>,
 }
 
 /// What [`Cas`] borrows from its node for one step.

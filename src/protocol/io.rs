@@ -12,7 +12,7 @@ use crate::history::message::{Body, Channel, MessageId};
 use crate::history::replica::Full;
 use crate::history::transaction::Transaction;
 use crate::model::admission::{Expulsion, NotAdmitted};
-use crate::model::calls::{ClientCall, OwnCall, PeerCall, Target, Token, TransferId};
+use crate::model::calls::{ClientCall, OwnCall, PeerCall, PersistId, Target, TransferId};
 use crate::model::condition::{Change, Condition, Decision, Subject};
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
@@ -42,7 +42,7 @@ pub enum Input {
     /// A bootstrap node answered, or the call failed.
     Joined(OwnCall, Result<Introduction, CallError>),
     /// A persist is durable, or has failed.
-    Persisted(Token, Result<(), StoreError>),
+    Persisted(PersistId, Result<(), StoreError>),
     /// A transfer ended: for each payload, whether it is here durably now.
     Fetched(TransferId, Vec<(ContentHash, Result<(), FetchError>)>),
     /// Of the copies that were read for a peer's request, these are whole.
@@ -144,7 +144,7 @@ pub enum Refusal {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Persist {
     /// Its number.
-    pub token: Token,
+    pub id: PersistId,
     /// Records to replace.
     pub records: Vec<RecordChange>,
     /// Members to replace.

@@ -494,7 +494,7 @@ impl Membership {
     }
 
     /// The factor by which this node extends its timeouts for others when it is under strain itself, from 1 to 8.
-    pub fn patience(&self) -> u32 {
+    pub fn timeout_multiplier(&self) -> u32 {
         self.health.multiplier()
     }
 
@@ -778,7 +778,7 @@ mod tests {
         list.merge(vec![other.clone()], Instant(0));
         list.suspect(other.id, Instant(0));
         list.on_late(Instant(3600 * SECOND));
-        assert_eq!(list.patience(), 2);
+        assert_eq!(list.timeout_multiplier(), 2);
         assert!(list.on_deadline(Instant(3604 * SECOND)).is_empty());
         assert_eq!(list.on_deadline(Instant(3605 * SECOND)).len(), 1);
     }

@@ -45,7 +45,7 @@ use crate::membership::duplicates::Uniqueness;
 use crate::membership::lan::Lan;
 use crate::membership::probing::Probes;
 use crate::model::admission::{Credentials, Expulsion};
-use crate::model::calls::{ClientCall, OwnCall, PeerCall, Sequence, Token};
+use crate::model::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerError};
 use crate::model::ids::{NodeId, PublicKey};
@@ -235,7 +235,7 @@ pub struct Node<S> {
     calls: BTreeMap<OwnCall, Purpose>,
     /// Calls that were held back instead of made.
     held_back: Vec<OwnCall>,
-    after: BTreeMap<Token, After>,
+    after: BTreeMap<PersistId, After>,
     /// Records whose receipts may have become due.
     unsettled: BTreeSet<RecordKey>,
     exchanged: BTreeSet<NodeId>,
@@ -441,7 +441,7 @@ impl<S: Store> Node<S> {
             }
             Input::Answered(call, result) => self.on_answered(now, call, result, out)?,
             Input::Joined(call, result) => self.on_joined(now, call, result, out),
-            Input::Persisted(token, result) => self.on_persisted(now, token, result, out)?,
+            Input::Persisted(persist_id, result) => self.on_persisted(now, persist_id, result, out)?,
             Input::Fetched(transfer, results) => self.on_fetched(now, transfer, results, out),
             Input::Inspected(call, whole) => self.with_placement(now, out, |placement, cx| placement.on_inspected(cx, call, &whole))?,
             Input::Datagram(bytes) => self.on_datagram(now, &bytes, out),
@@ -449,21 +449,27 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    fn on_persisted(&mut self, now: Now, token: Token, result: Result<(), StoreError>, out: &mut Outbox) -> Result<(), StoreError> {
-        let Some(after) = self.after.remove(&token) else { return Ok(()) };
+    fn on_persisted(
+        &mut self,
+        now: Now,
+        persist_id: PersistId,
+        result: Result<(), StoreError>,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let Some(after) = self.after.remove(&persist_id) else { return Ok(()) };
         if let Err(error) = result {
             after.fail(&error, out);
-            self.placement.on_persist_failed(token, out);
+            self.placement.on_persist_failed(persist_id, out);
             return Err(error);
         }
-        self.records.on_persisted(token, &after.keys);
-        self.on_history_persisted(now, token, out)?;
-        self.with_cas(now, out, |cas, cx| cas.on_persisted(cx, token))?;
+        self.records.on_persisted(persist_id, &after.keys);
+        self.on_history_persisted(now, persist_id, out)?;
+        self.with_cas(now, out, |cas, cx| cas.on_persisted(cx, persist_id))?;
         self.answer_showings(&after.keys, out)?;
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
         out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
-        self.with_placement(now, out, |placement, cx| placement.on_persisted(cx, token, &after.keys))?;
+        self.with_placement(now, out, |placement, cx| placement.on_persisted(cx, persist_id, &after.keys))?;
         self.unsettled.extend(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
@@ -494,9 +500,9 @@ impl<S: Store> Node<S> {
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
     fn end(&mut self, error: StoreError, told: Output, out: &mut Outbox) {
         self.telling.stop(&error, matches!(told, Output::IdentityTaken(_)), out);
-        for (token, after) in std::mem::take(&mut self.after) {
+        for (persist_id, after) in std::mem::take(&mut self.after) {
             after.fail(&error, out);
-            self.placement.on_persist_failed(token, out);
+            self.placement.on_persist_failed(persist_id, out);
         }
         for purpose in std::mem::take(&mut self.calls).into_values() {
             if let Purpose::Introduction(_, Some(call)) = purpose {
@@ -567,11 +573,11 @@ impl<S: Store> Node<S> {
     }
 
     /// Asks for a change to be made durable, and numbers it. `after` says what to do then.
-    fn persist(&mut self, persist: Persist, after: After, out: &mut Outbox) -> Token {
-        let token = Token(self.ids.next());
-        self.after.insert(token, after);
-        out.push(Output::Persist(Persist { token, ..persist }));
-        token
+    fn persist(&mut self, persist: Persist, after: After, out: &mut Outbox) -> PersistId {
+        let persist_id = PersistId(self.ids.next());
+        self.after.insert(persist_id, after);
+        out.push(Output::Persist(Persist { id: persist_id, ..persist }));
+        persist_id
     }
 
     /// Asserts what must hold at all times. Debug builds call this after every input.

@@ -31,7 +31,7 @@ use self::second_copy::SecondCopies;
 use self::transfer::Transfers;
 use crate::io::{Outbox, Output, Persist, Reply};
 use crate::membership::Membership;
-use crate::model::calls::{ClientCall, PeerCall, Sequence, Target, Token};
+use crate::model::calls::{ClientCall, PeerCall, PersistId, Sequence, Target};
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::RecordKey;
@@ -149,7 +149,7 @@ pub(crate) struct Placement {
     letting_go: LettingGo,
     second_copies: SecondCopies,
     /// Its persists that are not on disk yet.
-    persists: BTreeMap<Token, Pending>,
+    persists: BTreeMap<PersistId, Pending>,
     next_survey: Instant,
     next_review: Instant,
     /// When the repair rate allows the next fetch.
@@ -249,9 +249,9 @@ impl Placement {
             None => _ = cx.transfers.want(missing, &[from], None, cx.now.instant),
             Some(copy) if copy.is_kept => {}
             Some(_) => {
-                let (token, keeping) = (Token(cx.ids.next()), vec![(missing.hash, KeepingChange::Keep)]);
-                self.persists.insert(token, Pending { reviewed: vec![missing.hash], ..Pending::default() });
-                cx.effects.push(Effect::Persist(Persist { token, keeping, ..Persist::default() }, Some(key)));
+                let (persist_id, keeping) = (PersistId(cx.ids.next()), vec![(missing.hash, KeepingChange::Keep)]);
+                self.persists.insert(persist_id, Pending { reviewed: vec![missing.hash], ..Pending::default() });
+                cx.effects.push(Effect::Persist(Persist { id: persist_id, keeping, ..Persist::default() }, Some(key)));
             }
         }
         Ok(())
@@ -285,14 +285,19 @@ impl Placement {
     }
 
     fn persist(&mut self, cx: &mut Context<'_, impl Store>, persist: Persist, pending: Pending) {
-        let token = Token(cx.ids.next());
-        self.persists.insert(token, Pending { reviewed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..pending });
-        cx.effects.push(Effect::Persist(Persist { token, ..persist }, None));
+        let persist_id = PersistId(cx.ids.next());
+        self.persists.insert(persist_id, Pending { reviewed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..pending });
+        cx.effects.push(Effect::Persist(Persist { id: persist_id, ..persist }, None));
     }
 
     /// Any persist of the node is on disk. The payloads of its records, `keys`, go on the agenda.
-    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, token: Token, keys: &[RecordKey]) -> Result<(), StoreError> {
-        let pending = self.persists.remove(&token).unwrap_or_default();
+    pub(crate) fn on_persisted(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        persist_id: PersistId,
+        keys: &[RecordKey],
+    ) -> Result<(), StoreError> {
+        let pending = self.persists.remove(&persist_id).unwrap_or_default();
         cx.effects.extend(pending.arranged.map(|call| Effect::Output(Output::Reply(call, Reply::Layout(Ok(()))))));
         if pending.unmarks {
             self.letting_go.unmark();
@@ -307,8 +312,8 @@ impl Placement {
     }
 
     /// A persist of the node will never be on disk.
-    pub(crate) fn on_persist_failed(&mut self, token: Token, out: &mut Outbox) {
-        let client = self.persists.remove(&token).and_then(|pending| pending.arranged);
+    pub(crate) fn on_persist_failed(&mut self, persist_id: PersistId, out: &mut Outbox) {
+        let client = self.persists.remove(&persist_id).and_then(|pending| pending.arranged);
         out.extend(client.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutError::Stopped)))));
     }
 

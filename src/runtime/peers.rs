@@ -73,7 +73,7 @@ impl Peers {
         let url = url(request.sender, target.key, &target.address, &["/gossip/", kind.name()].concat());
         let json = json(&request.unnamed());
         async move {
-            let body = post(&client, &url, json?, kind.patience()).await?;
+            let body = post(&client, &url, json?, kind.timeout()).await?;
             kind.read_answer(&body).map_err(|fault| CallError::Malformed(fault.to_string()))
         }
     }

@@ -36,7 +36,7 @@ impl Cas {
         for (id, write) in persist.history.iter().filter_map(delivered).collect::<Vec<_>>() {
             if counts(cx, &write) {
                 let decision = self.decide(cx, id.origin, &write, persist)?;
-                persist.may_wait &= !self.on_decided(id, &write, decision, persist.token);
+                persist.may_wait &= !self.on_decided(id, &write, decision, persist.id);
             }
         }
         if is_planted(Bug::DecisionNotSaved) {
@@ -61,7 +61,7 @@ impl Cas {
         }
         let Some(decision) = write.decide(self.decision(cx, write.subject())?) else { return Ok(None) };
         for subject in request.into_iter().chain(write.version.is_some().then(|| write.subject())) {
-            self.unsaved.insert(subject, (decision, persist.token));
+            self.unsaved.insert(subject, (decision, persist.id));
             persist.decisions.push((subject, decision));
         }
         add_version(cx, from, write, persist)?;
@@ -93,7 +93,7 @@ fn add_version(cx: &mut Context<'_, impl Store>, from: NodeId, write: &Condition
     let before = cx.records.record(key)?;
     // A decision stands, so a full record drops its last sibling for it.
     let Some(record) = merged(&before, vec![version.clone()].into(), true) else { return Ok(()) };
-    let state = cx.records.put(key, &before, record.clone(), persist.token, false);
+    let state = cx.records.put(key, &before, record.clone(), persist.id, false);
     persist.records.push(RecordChange { key, record: record.clone(), state });
     persist.may_wait = false;
     cx.effects.push(Effect::Merged(from, (key, before, record)));

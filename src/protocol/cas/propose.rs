@@ -17,7 +17,7 @@ use super::write::ConditionalWrite;
 use super::{Cas, Context, Effect};
 use crate::history::message::{MAX_BODY, MessageId};
 use crate::io::{Outbox, Output, Reply, Write, WriteError, Written};
-use crate::model::calls::{ClientCall, Token};
+use crate::model::calls::{ClientCall, PersistId};
 use crate::model::condition::{Change, Decision, Subject};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
@@ -29,7 +29,7 @@ use crate::store::Store;
 use crate::sync::write::{new_content, new_version};
 
 /// How long a client waits at most. A new coordinator needs up to two seconds, a start up to three.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most clients that wait.
 pub(super) const MAX_WAITING: usize = 1024;
 
@@ -54,7 +54,7 @@ impl Writer {
 }
 
 impl Cas {
-    /// When the next client's patience ends.
+    /// When the next client's timeout expires.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.queued
             .iter()
@@ -83,11 +83,17 @@ impl Cas {
         }
     }
 
-    /// A message is decided, in the persist `token`. Returns whether a client waits for it.
-    pub(super) fn on_decided(&mut self, id: MessageId, write: &ConditionalWrite, decision: Option<Decision>, token: Token) -> bool {
+    /// A message is decided, in the persist `persist_id`. Returns whether a client waits for it.
+    pub(super) fn on_decided(
+        &mut self,
+        id: MessageId,
+        write: &ConditionalWrite,
+        decision: Option<Decision>,
+        persist_id: PersistId,
+    ) -> bool {
         // A copy of this node's disk may have sent another message under the same name.
         let Some((_, (writer, _))) = self.sent.extract_if(id..=id, |_, (_, sent)| sent == write).next() else { return false };
-        self.decided.push_back((token, writer, write.history, decision));
+        self.decided.push_back((persist_id, writer, write.history, decision));
         true
     }
 
@@ -130,7 +136,7 @@ impl Cas {
             blob,
             write,
             request,
-            until: cx.now.instant + PATIENCE,
+            until: cx.now.instant + WRITE_TIMEOUT,
             is_informed: false,
             is_saving: false,
         });
@@ -197,9 +203,9 @@ impl Cas {
     }
 
     /// Answers the clients whose decisions are on the disk now.
-    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, token: Token) -> Result<(), StoreError> {
-        self.unsaved.retain(|_, (_, carrier)| *carrier > token);
-        while let Some((_, writer, origin, decision)) = self.decided.pop_front_if(|(carrier, ..)| *carrier <= token) {
+    pub(crate) fn on_persisted(&mut self, cx: &mut Context<'_, impl Store>, persist_id: PersistId) -> Result<(), StoreError> {
+        self.unsaved.retain(|_, (_, carrier)| *carrier > persist_id);
+        while let Some((_, writer, origin, decision)) = self.decided.pop_front_if(|(carrier, ..)| *carrier <= persist_id) {
             let key = cx.records.key(writer.blob);
             let record = cx.records.store().record(key).inspect_err(|_| cx.output(writer.fail(WriteError::Undecided)))?.unwrap_or_default();
             match decision {

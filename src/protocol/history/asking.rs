@@ -21,7 +21,7 @@ use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
 /// How long a session waits for nodes to say how far they are.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node waits after its first session without a majority. The wait doubles with each further one in a row,
 /// up to [`LONGEST_PAUSE`].
 const PAUSE: Duration = Duration::from_millis(100);
@@ -135,7 +135,7 @@ impl Asking {
         if general {
             self.general_at = None;
         }
-        self.session = Some(CatchUp { id, general, awaiting: nodes, until: now + PATIENCE, ..CatchUp::default() });
+        self.session = Some(CatchUp { id, general, awaiting: nodes, until: now + SOURCE_TIMEOUT, ..CatchUp::default() });
         questions
     }
 

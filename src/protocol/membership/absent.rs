@@ -17,7 +17,7 @@ use crate::model::time::Instant;
 /// Time between two tries, whichever members they go to.
 const TRY_INTERVAL: Duration = Duration::from_secs(1);
 /// One try in so many goes to the member that has waited longest. A guess.
-const PATIENCE: u64 = 4;
+const OLDEST_EVERY: u64 = 4;
 
 #[derive(Debug)]
 struct Away {
@@ -58,7 +58,7 @@ impl Absent {
         }
         self.next = now + TRY_INTERVAL;
         let ready = self.away.iter_mut().filter(|(_, away)| away.retry.at <= now);
-        let chosen = if self.tries.is_multiple_of(PATIENCE) {
+        let chosen = if self.tries.is_multiple_of(OLDEST_EVERY) {
             ready.min_by_key(|(_, away)| away.retry.at)
         } else {
             ready.max_by_key(|(_, away)| away.last_heard)

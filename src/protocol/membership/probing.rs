@@ -62,12 +62,12 @@ pub(crate) struct Probes {
 
 impl Probes {
     /// Begins a direct probe; returns whether it is a new one.
-    pub(crate) fn begin(&mut self, id: NodeId, patience: u32, now: Instant) -> bool {
+    pub(crate) fn begin(&mut self, id: NodeId, multiplier: u32, now: Instant) -> bool {
         if self.stages.contains_key(&id) {
             return false;
         }
         self.stages.insert(id, Stage::Direct { since: now });
-        self.deadlines.set(id, now + PROBE_TIMEOUT * patience);
+        self.deadlines.set(id, now + PROBE_TIMEOUT * multiplier);
         true
     }
 
@@ -76,7 +76,7 @@ impl Probes {
     }
 
     /// A call failed. Returns whether to ask others at once. If the call failed soon, the address refused it, and more
-    /// patience would not help. If it failed late, the deadline of the probe decides. Without a probe under way, the
+    /// timeout would not help. If it failed late, the deadline of the probe decides. Without a probe under way, the
     /// failed call counts as one, and others are asked at once.
     pub(crate) fn on_failed(&mut self, id: NodeId, now: Instant) -> bool {
         match self.stages.get(&id) {
@@ -90,13 +90,13 @@ impl Probes {
     }
 
     /// So many others were asked, and the member itself was called once more.
-    pub(crate) fn on_asked(&mut self, id: NodeId, helpers: usize, patience: u32, now: Instant) {
+    pub(crate) fn on_asked(&mut self, id: NodeId, helpers: usize, multiplier: u32, now: Instant) {
         let (round, open, alone) = match self.stages.get(&id) {
             Some(Stage::Indirect { round, open, alone }) => (*round, *open, *alone),
             Some(Stage::Direct { .. }) | None => (0, 0, helpers > 0),
         };
         self.stages.insert(id, Stage::Indirect { round: round + 1, open: open + helpers + 1, alone });
-        self.deadlines.set(id, now + ROUND * patience);
+        self.deadlines.set(id, now + ROUND * multiplier);
     }
 
     /// One of the nodes asked does not reach the member: a helper that said so, a helper that gave no answer, or this
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_refuses_needs_no_patience_and_a_silent_one_has_used_it_up() {
+    fn a_refused_call_fails_at_once_and_a_silent_one_at_its_timeout() {
         let mut probes = Probes::default();
         probes.begin(node(1), 8, Instant(0));
         assert!(probes.on_failed(node(1), Instant(20 * MS)));

@@ -16,7 +16,7 @@ pub struct OwnCall(pub u64);
 
 /// A persist. The core numbers persists in the order in which they must become durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Token(pub u64);
+pub struct PersistId(pub u64);
 
 /// A transfer of payloads from one holder, numbered by the core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

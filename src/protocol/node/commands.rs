@@ -2,7 +2,7 @@
 
 use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteError, Written};
 use crate::model::admission::NotAdmitted;
-use crate::model::calls::{ClientCall, Token};
+use crate::model::calls::{ClientCall, PersistId};
 use crate::model::condition::Change;
 use crate::model::error::StoreError;
 use crate::model::ids::BlobId;
@@ -95,7 +95,7 @@ impl<S: Store> Node<S> {
     pub(super) fn refuse_write(&mut self, call: ClientCall, key: Option<RecordKey>, error: WriteError, out: &mut Outbox) {
         let reply = Reply::Write(Err(error));
         let change = key.and_then(|key| self.records.own_change(key));
-        match change.and_then(|token| self.after.get_mut(&token)) {
+        match change.and_then(|persist_id| self.after.get_mut(&persist_id)) {
             Some(after) => after.replies.push((call, reply)),
             None => out.push(Output::Reply(call, reply)),
         }
@@ -103,15 +103,15 @@ impl<S: Store> Node<S> {
 
     /// Changes records in the overlay and asks for them to be persisted together.
     pub(super) fn persist_records(&mut self, changes: Vec<(RecordKey, Record, Record)>, own: bool, mut after: After, out: &mut Outbox) {
-        let token = Token(self.ids.next());
+        let persist_id = PersistId(self.ids.next());
         let mut records = Vec::with_capacity(changes.len());
         for (key, before, record) in changes {
-            let state = self.records.put(key, &before, record.clone(), token, own);
+            let state = self.records.put(key, &before, record.clone(), persist_id, own);
             after.keys.push(key);
             records.push(RecordChange { key, record, state });
         }
-        self.after.insert(token, after);
-        out.push(Output::Persist(Persist { token, records, ..Persist::default() }));
+        self.after.insert(persist_id, after);
+        out.push(Output::Persist(Persist { id: persist_id, records, ..Persist::default() }));
     }
 
     fn new_blob_id(&mut self) -> BlobId {
@@ -142,7 +142,7 @@ impl<S: Store> Node<S> {
             payload_bytes: self.records.store().payload_bytes()?,
             wanted: self.transfers.count(),
             live_members: self.membership.met_count() + 1,
-            local_health: self.membership.patience(),
+            local_health: self.membership.timeout_multiplier(),
             refused: if self.expelled.is_some() { Some(NotAdmitted::Expelled.to_string()) } else { self.refused.clone() },
             bootstraps: self.contacts.registrations(),
             counters: self.counters,

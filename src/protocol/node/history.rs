@@ -15,7 +15,7 @@ use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{Asked, Effect, Replica, World};
 use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::io::{AdoptError, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayError, Standing};
-use crate::model::calls::{ClientCall, PeerCall, Token};
+use crate::model::calls::{ClientCall, PeerCall, PersistId};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, Now};
@@ -57,7 +57,7 @@ pub(super) struct Telling {
     /// Something waits until the disk has these changes.
     urgent: bool,
     /// The persists on their way to the disk, each with how many of the replica's persists it contains.
-    under_way: VecDeque<(Token, usize)>,
+    under_way: VecDeque<(PersistId, usize)>,
     waiting: BTreeMap<MessageId, WaitingClient>,
     /// Answers to send right after the persist that the current input causes.
     told: Vec<(ClientCall, Said)>,
@@ -336,9 +336,9 @@ impl<S: Store> Node<S> {
         }
     }
 
-    pub(super) fn on_history_persisted(&mut self, now: Now, token: Token, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn on_history_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Outbox) -> Result<(), StoreError> {
         // Persists become durable in order, even if the reports arrive in another order.
-        while let Some((_, persists)) = self.telling.under_way.pop_front_if(|(earlier, _)| *earlier <= token) {
+        while let Some((_, persists)) = self.telling.under_way.pop_front_if(|(earlier, _)| *earlier <= persist_id) {
             self.with_history(now, out, |replica, world, out| replica.on_persisted(world, persists, out))?;
         }
         while !self.history.is_joining()
@@ -396,12 +396,12 @@ impl<S: Store> Node<S> {
         } else if persists > 0 {
             let history = std::mem::take(&mut self.telling.changes);
             let may_wait = !urgent && history.iter().all(HistoryChange::may_wait);
-            let token = Token(self.ids.next());
-            let mut persist = Persist { token, history, may_wait, ..Persist::default() };
+            let persist_id = PersistId(self.ids.next());
+            let mut persist = Persist { id: persist_id, history, may_wait, ..Persist::default() };
             self.with_cas(now, out, |cas, cx| cas.decide_delivered(cx, &mut persist))?;
-            self.after.insert(token, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });
+            self.after.insert(persist_id, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });
             out.push(Output::Persist(persist));
-            self.telling.under_way.push_back((token, persists));
+            self.telling.under_way.push_back((persist_id, persists));
         }
         self.telling.tell(out);
         Ok(())

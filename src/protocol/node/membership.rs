@@ -204,7 +204,7 @@ impl<S: Store> Node<S> {
     /// An exchange with that member begins. It is a probe too, unless this node already knows that the member does not
     /// answer.
     pub(super) fn on_probe_begun(&mut self, now: Now, peer: NodeId) {
-        if self.membership.is_probed(peer) && self.probes.begin(peer, self.membership.patience(), now.instant) {
+        if self.membership.is_probed(peer) && self.probes.begin(peer, self.membership.timeout_multiplier(), now.instant) {
             self.counters.probes += 1;
         }
         // A node that calls a suspect tells it of the suspicion, so that it can refute it sooner (Lifeguard's buddy
@@ -237,7 +237,7 @@ impl<S: Store> Node<S> {
             return;
         };
         let helpers = self.membership.pick_some(HELPERS, &[about], &mut self.rng);
-        self.probes.on_asked(about, helpers.len(), self.membership.patience(), now.instant);
+        self.probes.on_asked(about, helpers.len(), self.membership.timeout_multiplier(), now.instant);
         self.counters.probes_indirect += helpers.len() as u64;
         let probe = Probe { id: about, address: target.address.clone() };
         for id in helpers {
@@ -441,8 +441,8 @@ impl<S: Store> Node<S> {
     /// Handles an input after the identity was given up. Only reports of the disk still count; everything else is
     /// refused.
     pub(super) fn wind_up(&mut self, now: Now, input: Input, error: &StoreError, out: &mut Outbox) -> Result<(), StoreError> {
-        if let Input::Persisted(token, result) = input {
-            return self.on_persisted(now, token, result, out);
+        if let Input::Persisted(persist_id, result) = input {
+            return self.on_persisted(now, persist_id, result, out);
         }
         refuse(error, true, input, &self.cluster, out);
         Ok(())

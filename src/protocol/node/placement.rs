@@ -68,7 +68,7 @@ impl<S: Store> Node<S> {
             match effect {
                 Effect::Call(target, request, peer, asked) => self.call(target, request, Purpose::Placement(peer, asked), out),
                 Effect::Persist(persist, key) => {
-                    self.after.insert(persist.token, After { keys: Vec::from_iter(key), ..After::default() });
+                    self.after.insert(persist.id, After { keys: Vec::from_iter(key), ..After::default() });
                     out.push(Output::Persist(persist));
                 }
                 Effect::Answer(call, answer) => out.push(Output::Answer(call, Ok(self.envelope(answer)))),

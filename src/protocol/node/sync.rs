@@ -25,7 +25,7 @@ use crate::sync::reconciliation::{BUSY, MAX_CALLS_AT_ONCE, ReconciliationStep, f
 use crate::sync::records::MAX_PENDING;
 use crate::sync::snapshot::{MAX_SOURCES, Question, may_take};
 use crate::sync::spread::FAN_OUT;
-use crate::sync::visibility::PATIENCE;
+use crate::sync::visibility::VISIBILITY_TIMEOUT;
 use crate::wire::{
     Answer, Compared, Digest, FIRST_CELLS, MAX_RECORDS, RECORDS_BUDGET, RecordEntry, RecordsAnswer, RecordsRequest, Request, Rumors,
     SNAPSHOT_PAGE, Show, SnapshotAnswer, SnapshotRequest, Taken,
@@ -455,7 +455,7 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         let keys: Vec<RecordKey> = lacking.keys().copied().collect();
-        self.showings.push(Showing { call, account, until: now.instant + PATIENCE, lacking });
+        self.showings.push(Showing { call, account, until: now.instant + VISIBILITY_TIMEOUT, lacking });
         self.answer_showings(&keys, out)
     }
 

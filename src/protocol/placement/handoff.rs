@@ -29,7 +29,7 @@ use crate::wire::{Answer, Keeps, Leaving, Request};
 /// How long after the question its answers count.
 const VALID: Duration = Duration::from_secs(10);
 /// How long a node waits for the last answer. The others still count then.
-const PATIENCE: Duration = Duration::from_secs(8);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Bytes that a slow, busy disk reads in a second. A guess.
 const SLOW_READ: u64 = 16 << 20;
 /// One question is about at most so many bytes, or about one larger payload.
@@ -62,7 +62,7 @@ impl LettingGo {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.question.map(|(_, asked)| asked + PATIENCE)
+        self.question.map(|(_, asked)| asked + ANSWER_TIMEOUT)
     }
 
     fn is_marked(&self, hash: ContentHash) -> bool {
@@ -127,7 +127,7 @@ impl Placement {
     /// When all keepers have answered or the time is up, lets go of the copies that enough of them have.
     pub(super) fn end_leaving(&mut self, cx: &mut Context<'_, impl Store>) {
         let LettingGo { question, open, .. } = &mut self.letting_go;
-        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + PATIENCE) else { return };
+        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT) else { return };
         open.clear();
         let LettingGo { marked, here, .. } = &self.letting_go;
         let is_safe = |hash| cx.now.instant <= asked + VALID && here.get(hash).is_some_and(|peers| self.suffice(cx.members, peers));

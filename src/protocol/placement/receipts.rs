@@ -26,7 +26,7 @@ pub const MAX_WAITING: usize = 1024;
 pub const MAX_OWED: usize = 8192;
 /// How long a peer has to send its receipt before another peer is asked as well. A guess: a few fsyncs and a small
 /// transfer.
-pub const PATIENCE: Duration = Duration::from_millis(500);
+pub const RECEIPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 struct WaitingWrite {
@@ -76,7 +76,7 @@ impl Copies {
     pub fn due(&mut self, now: Instant) -> Vec<AskForCopies> {
         let mut asks = Vec::new();
         for (call, waiting) in self.waiting.iter_mut().filter(|(_, waiting)| waiting.ask_again <= now) {
-            waiting.ask_again = now + PATIENCE;
+            waiting.ask_again = now + RECEIPT_TIMEOUT;
             asks.push(AskForCopies {
                 key: waiting.key,
                 receipt: Receipt { id: waiting.written.blob, version: waiting.written.version },
@@ -185,13 +185,13 @@ mod tests {
     fn a_node_counts_once_and_more_are_asked_while_receipts_are_missing() {
         let mut copies = Copies::default();
         let (written, key, receipt) = write(1);
-        copies.wait(ClientCall(1), written, key, 3, Instant(0), Instant(0) + PATIENCE * 3);
+        copies.wait(ClientCall(1), written, key, 3, Instant(0), Instant(0) + RECEIPT_TIMEOUT * 3);
         assert_eq!(copies.due(Instant(0)).first().map(|ask| ask.count), Some(2));
         copies.on_asked(ClientCall(1), &[node(1), node(2)]);
         assert!(copies.due(Instant(0)).is_empty());
         assert!(copies.on_receipt(node(1), receipt).is_empty());
         assert!(copies.on_receipt(node(1), receipt).is_empty());
-        let again = copies.due(Instant(0) + PATIENCE);
+        let again = copies.due(Instant(0) + RECEIPT_TIMEOUT);
         assert_eq!(again.first().map(|ask| (ask.count, ask.asked.len())), Some((1, 2)));
         let done = copies.on_receipt(node(3), receipt);
         assert_eq!(done.first().map(|(call, written)| (*call, written.copies)), Some((ClientCall(1), 3)));

@@ -20,7 +20,7 @@ use crate::model::ids::{BlobId, NodeId};
 use crate::model::rendezvous::Ranking;
 use crate::model::time::Instant;
 use crate::model::version::VersionId;
-use crate::placement::receipts::{MAX_WAITING, PATIENCE};
+use crate::placement::receipts::{MAX_WAITING, RECEIPT_TIMEOUT};
 use crate::store::{Missing, Store};
 use crate::wire::Receipt;
 
@@ -89,7 +89,7 @@ impl Placement {
     /// Asks peers for the receipts that are still missing, and ends the waits that are over.
     pub(crate) fn seek_second_copies(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         let due = self.second_copies.0.iter_mut().filter(|(_, wait)| wait.ask_at <= cx.now.instant).map(|(call, wait)| {
-            wait.ask_at = cx.now.instant + PATIENCE;
+            wait.ask_at = cx.now.instant + RECEIPT_TIMEOUT;
             (*call, wait.receipt, wait.size, wait.until)
         });
         for (call, receipt, size, until) in due.collect::<Vec<_>>() {

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::calls::Token;
+use crate::model::calls::PersistId;
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash, first_key};
@@ -29,7 +29,7 @@ struct Pending {
     record: Record,
     state: StateHash,
     /// The last persist that carries this record.
-    token: Token,
+    persist_id: PersistId,
     /// Whether a version of this node's own is among the unpersisted changes.
     own: bool,
 }
@@ -177,31 +177,31 @@ impl<S: Store> Records<S> {
         Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
-    /// Replaces the record `before` of `key` as part of the persist `token`. `own`: the record holds a new version of
+    /// Replaces the record `before` of `key` as part of the persist `persist_id`. `own`: the record holds a new version of
     /// this node's own. Returns the hash of `after`.
-    pub fn put(&mut self, key: RecordKey, before: &Record, after: Record, token: Token, own: bool) -> StateHash {
+    pub fn put(&mut self, key: RecordKey, before: &Record, after: Record, persist_id: PersistId, own: bool) -> StateHash {
         if before.winner().is_some() {
             self.summary.remove(Item { key: key.hash, state: self.hasher.state(before) });
         }
         let state = self.hasher.state(&after);
         self.summary.add(Item { key: key.hash, state });
         let own = own || self.pending.get(&key).is_some_and(|pending| pending.own);
-        self.pending.insert(key, Pending { record: after, state, token, own });
+        self.pending.insert(key, Pending { record: after, state, persist_id, own });
         state
     }
 
-    /// The persist `token` is on disk: its keys are read from the store again, unless a later persist carries them too.
-    pub fn on_persisted(&mut self, token: Token, keys: &[RecordKey]) {
+    /// The persist `persist_id` is on disk: its keys are read from the store again, unless a later persist carries them too.
+    pub fn on_persisted(&mut self, persist_id: PersistId, keys: &[RecordKey]) {
         for key in keys {
-            if self.pending.get(key).is_some_and(|pending| pending.token == token) {
+            if self.pending.get(key).is_some_and(|pending| pending.persist_id == persist_id) {
                 self.pending.remove(key);
             }
         }
     }
 
     /// The last persist that carries this node's own change of that record, if it waits for the disk.
-    pub fn own_change(&self, key: RecordKey) -> Option<Token> {
-        self.pending.get(&key).filter(|pending| pending.own).map(|pending| pending.token)
+    pub fn own_change(&self, key: RecordKey) -> Option<PersistId> {
+        self.pending.get(&key).filter(|pending| pending.own).map(|pending| pending.persist_id)
     }
 
     /// Whether a change of that record waits for the disk.

@@ -294,7 +294,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::calls::Token;
+    use crate::model::calls::PersistId;
     use crate::model::item::{Item, ItemHasher, KeyHash, StateHash};
     use crate::model::record::tests::{node, payload, write};
     use crate::model::sketch::SketchHasher;
@@ -394,10 +394,10 @@ mod tests {
                 let content = if kind == 0 { Content::Tombstone } else { payload(1) };
                 let record = Record::from(vec![write(&Record::default(), node(1), 5, content)]);
                 let own = kind == 1;
-                let state = records.put(key, &Record::default(), record.clone(), Token(n), own);
+                let state = records.put(key, &Record::default(), record.clone(), PersistId(n), own);
                 if kind % 2 == 0 {
                     records.store().put(key, state, record.clone());
-                    records.on_persisted(Token(n), &[key]);
+                    records.on_persisted(PersistId(n), &[key]);
                 }
                 if !own {
                     expected.insert((key, record.winner().map(|winner| winner.content.clone())));
@@ -425,7 +425,7 @@ mod tests {
         for n in 0..300 {
             let key = records.key(blob(n));
             let record = Record::from(vec![write(&Record::default(), node(1), 5, payload(1))]);
-            records.put(key, &Record::default(), record, Token(1), false);
+            records.put(key, &Record::default(), record, PersistId(1), false);
         }
         let request = SnapshotRequest { first: 10, last: 50, after: None };
         let page = page_of(&request, &records).expect("a map");

@@ -1,7 +1,7 @@
 //! Read after write: which clients wait for which members to serve a record (proposal 0030).
 //!
 //! 1. At most one call to a member is under way. The next one carries the records of all clients that came meanwhile.
-//! 2. A client waits for [`PATIENCE`] at most, and not at all for a member whose call has failed.
+//! 2. A client waits for [`VISIBILITY_TIMEOUT`] at most, and not at all for a member whose call has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::model::item::RecordKey;
 use crate::model::time::Instant;
 
 /// How long a client waits at most.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most clients that wait: eight requests that delete a thousand keys each.
 const MAX_WAITING: usize = 8192;
 
@@ -51,7 +51,7 @@ impl Visibility {
             return out.push(Output::Reply(call, Reply::Visible(members.is_empty())));
         }
         self.last += 1;
-        self.waits.insert(self.last, Wait { call, key, until: now + PATIENCE, open: members.len(), is_served: are_all });
+        self.waits.insert(self.last, Wait { call, key, until: now + VISIBILITY_TIMEOUT, open: members.len(), is_served: are_all });
         for member in members {
             self.lines.entry(*member).or_default().queued.insert(self.last);
         }
@@ -84,7 +84,7 @@ impl Visibility {
         }
     }
 
-    /// Answers the clients whose patience has ended.
+    /// Answers the clients whose timeout has ended.
     pub(crate) fn on_deadline(&mut self, now: Instant, out: &mut Outbox) {
         while let Some(first) = self.waits.first_entry().filter(|first| first.get().until <= now) {
             let (number, wait) = first.remove_entry();

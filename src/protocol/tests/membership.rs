@@ -74,7 +74,7 @@ impl Played {
                 Output::Call(call, target, envelope) => self.play(call, &target, envelope),
                 Output::Persist(persist) => match &mut self.disk {
                     Some(waiting) => waiting.push(persist),
-                    None => out.extend(self.give(Input::Persisted(persist.token, Ok(())))),
+                    None => out.extend(self.give(Input::Persisted(persist.id, Ok(())))),
                 },
                 Output::Join(..)
                 | Output::Answer(..)
@@ -275,7 +275,7 @@ fn a_refutation_leaves_only_when_it_is_on_disk_and_then_to_four() {
     assert_eq!(asked, [2], "asked of the disk once");
     assert!(node.made.iter().all(|made| made.incarnation == 1) && node.told_of(1, MemberState::Alive).is_empty());
     for persist in waiting {
-        node.give(Input::Persisted(persist.token, Ok(())));
+        node.give(Input::Persisted(persist.id, Ok(())));
     }
     node.pass(10);
     assert_eq!(node.told_of(1, MemberState::Alive).len(), 4);
@@ -347,7 +347,7 @@ fn who_is_asked_to_probe_answers_within_a_second_and_suspects_nobody_for_it() {
 }
 
 #[test]
-fn a_node_that_was_late_is_more_patient_until_others_answer() {
+fn a_node_that_was_late_uses_longer_timeouts_until_others_answer() {
     let mut node = Played::knowing(9);
     node.pass(5000);
     assert_eq!(node.status().local_health, 1);

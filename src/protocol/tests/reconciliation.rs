@@ -74,7 +74,7 @@ impl Side {
                 for change in &persist.records {
                     self.store.put(change.key, change.state, change.record.clone());
                 }
-                inputs.push_back(Input::Persisted(persist.token, Ok(())));
+                inputs.push_back(Input::Persisted(persist.id, Ok(())));
             }
             all.extend(out);
         }

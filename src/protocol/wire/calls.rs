@@ -18,7 +18,7 @@ use crate::model::layout::Layout;
 
 macro_rules! calls {
     (
-        requests { $($(#[$meaning:meta])* $call:ident($asked:ty) -> $answer:ident, $path:literal, $patience:ident, $shown:literal;)* }
+        requests { $($(#[$meaning:meta])* $call:ident($asked:ty) -> $answer:ident, $path:literal, $timeout:ident, $shown:literal;)* }
         answers { $($(#[$told:meta])* $answered:ident($said:ty);)* }
     ) => {
         /// A request to another node. Serialises as its content; the path tells which request it is.
@@ -78,9 +78,9 @@ macro_rules! calls {
             }
 
             /// The timeout of a call of this kind, its answer included.
-            pub fn patience(self) -> Duration {
+            pub fn timeout(self) -> Duration {
                 match self {
-                    $(Self::$call => $patience,)*
+                    $(Self::$call => $timeout,)*
                 }
             }
 

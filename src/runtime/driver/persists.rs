@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use gossip_cdn_protocol::model::calls::Token;
+use gossip_cdn_protocol::model::calls::PersistId;
 use gossip_cdn_protocol::{Persist, StoreError};
 use gossip_cdn_store::{Room, Store};
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -33,7 +33,7 @@ pub(super) struct Persists {
 
 /// A persist that the writer has.
 pub(super) struct Writing {
-    pub(super) token: Token,
+    pub(super) token: PersistId,
     /// How many changes of the message history it has.
     pub(super) history: u64,
     /// What to announce if it is durable.
@@ -104,7 +104,7 @@ impl Persists {
     pub(super) fn submit_in(&mut self, room: Room) {
         let Some((persist, told)) = self.asked.pop_front() else { return };
         let (reply, durable) = oneshot::channel();
-        self.writing.push_back(Writing { token: persist.token, history: persist.history.len() as u64, told, durable });
+        self.writing.push_back(Writing { token: persist.id, history: persist.history.len() as u64, told, durable });
         room.persist(persist, reply);
     }
 

@@ -518,10 +518,10 @@ impl Disk {
     }
 
     /// The first persist in the queue, if there is one.
-    pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::model::calls::Token> {
+    pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::model::calls::PersistId> {
         self.queue.iter().find_map(|queued| match queued {
             Queued::File { .. } | Queued::Row { .. } | Queued::Unlink(_) => None,
-            Queued::Persist(persist) => Some(persist.token),
+            Queued::Persist(persist) => Some(persist.id),
         })
     }
 

@@ -244,7 +244,7 @@ impl fmt::Display for Report {
         writeln!(f, "killed, then believed dead: {}", self.dead)?;
         writeln!(f, "killed, then known to all: {}", self.known)?;
         writeln!(f, "false suspicions {}, false deaths {}, refutations {}", self.false_suspicions, self.false_deaths, self.refutations)?;
-        writeln!(f, "decode failures {}, pleas for patience {}", self.decode_failures, self.busy)?;
+        writeln!(f, "decode failures {}, busy answers {}", self.decode_failures, self.busy)?;
         f.write_char('\n')
     }
 }

@@ -97,7 +97,7 @@ fn nothing_leaves_under_an_identity_that_was_given_up_and_whoever_waits_is_told(
     let timeout = std::time::Duration::from_secs(60);
     let write = |copies| crate::io::Write { blob: None, change: put(), condition: None, copies, timeout };
     let out = given(&mut node, 0, Input::Command(ClientCall(1), Command::Write(write(3))));
-    let token = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.token) } else { None });
+    let persist_id = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.id) } else { None });
     given(&mut node, 0, Input::Command(ClientCall(2), Command::Introduce("http://127.0.0.1:5".into())));
     let stopped = Output::Answer(PeerCall(7), Err(Refusal::Stopped { cluster: "c".into() }));
     assert_eq!(given(&mut node, 2, rumor(deleted(1, 5))), std::slice::from_ref(&stopped), "though an exchange was due");
@@ -110,7 +110,7 @@ fn nothing_leaves_under_an_identity_that_was_given_up_and_whoever_waits_is_told(
     assert_eq!(given(&mut node, 9, members(2, member(3, 1, 3))), std::slice::from_ref(&stopped));
     assert_eq!(given(&mut node, 9, Input::Tick), []);
 
-    let out = given(&mut node, 9, Input::Persisted(token.expect("a write is persisted"), Ok(())));
+    let out = given(&mut node, 9, Input::Persisted(persist_id.expect("a write is persisted"), Ok(())));
     let is_told = |output: &Output| matches!(output, Output::Reply(ClientCall(1), Reply::Write(Ok(written))) if written.copies == 1);
     assert!(out.iter().any(is_told), "it is durable here: {out:?}");
     assert!(out.iter().any(|output| matches!(output, Output::Reply(ClientCall(2), Reply::Introduce(Err(_))))));
@@ -125,9 +125,9 @@ fn a_disk_that_refuses_while_the_identity_ends_stops_the_node_instead() {
     let mut node = node();
     let write = crate::io::Write { blob: None, change: put(), condition: None, copies: 1, timeout: Default::default() };
     let out = given(&mut node, 0, Input::Command(ClientCall(1), Command::Write(write)));
-    let token = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.token) } else { None });
+    let persist_id = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.id) } else { None });
     given(&mut node, 0, rumor(deleted(1, 5)));
-    let out = given(&mut node, 0, Input::Persisted(token.expect("a write is persisted"), Err(StoreError("full".into()))));
+    let out = given(&mut node, 0, Input::Persisted(persist_id.expect("a write is persisted"), Err(StoreError("full".into()))));
     assert!(matches!(out.last(), Some(Output::Stop(_))) && conflict(&out).is_none(), "{out:?}");
 }
 
@@ -159,8 +159,8 @@ fn a_core_that_follows_goes_on_counting_and_keeps_its_key_though_it_is_slandered
     let out = given(&mut node, 1, members(2, member(1, 6, 9)));
     assert_eq!(conflict(&out), None);
     assert!(out.iter().any(|output| matches!(output, Output::Persist(persist) if persist.incarnation == Some(7))), "it is refuted");
-    for token in out.iter().filter_map(|output| if let Output::Persist(persist) = output { Some(persist.token) } else { None }) {
-        given(&mut node, 1, Input::Persisted(token, Ok(())));
+    for persist_id in out.iter().filter_map(|output| if let Output::Persist(persist) = output { Some(persist.id) } else { None }) {
+        given(&mut node, 1, Input::Persisted(persist_id, Ok(())));
     }
     assert_eq!(conflict(&given(&mut node, 3600, members(2, member(1, 9, 9)))), None);
 }

@@ -1,7 +1,7 @@
 //! How a node answers the peers that reconcile with it, and how many of them it serves at once.
 //!
 //! 1. At most [`MAX_SERVED`] peers have a place. A peer gives its place up when it is done, and loses it when it begins
-//!    anew. Another peer may take the place after [`PATIENCE`] of idleness.
+//!    anew. Another peer may take the place after [`IDLE_TIMEOUT`] of idleness.
 //! 2. The cells of one number are those of one instant: the sketch is copied when the place is given.
 //! 3. Half of the places are for peers that this node has met. A stranger can get one of the others.
 //! 4. An answer reads [`MAX_SCANNED`] items at most, so that the core never stalls.
@@ -25,7 +25,7 @@ use crate::wire::{
 /// Most reconciliations served at once. Each keeps a sketch of 128 KiB.
 pub const MAX_SERVED: usize = 4;
 /// If a peer does not use its place for so long, another peer may take it. A call and its answer travel in less.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most items read for one answer: about 50 ms of a core's time.
 pub(super) const MAX_SCANNED: usize = 65_536;
 
@@ -97,7 +97,7 @@ impl Served {
         };
         if is_full(&self.places) {
             let longest = self.places.iter().filter(|(_, place)| of_its_kind(place)).min_by_key(|(_, place)| place.used);
-            let idle = longest.filter(|(_, place)| now.since(place.used) >= PATIENCE).map(|(peer, _)| *peer);
+            let idle = longest.filter(|(_, place)| now.since(place.used) >= IDLE_TIMEOUT).map(|(peer, _)| *peer);
             idle.into_iter().for_each(|peer| self.close(peer));
         }
         !is_full(&self.places)

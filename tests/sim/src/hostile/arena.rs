@@ -183,7 +183,7 @@ impl Arena {
         self.hosts[number].disk.begin();
         for committed in self.hosts[number].disk.finish() {
             if let Queued::Persist(persist) = committed.queued {
-                self.queue.push_back((number, Input::Persisted(persist.token, Ok(()))));
+                self.queue.push_back((number, Input::Persisted(persist.id, Ok(()))));
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Clients that compete for a lock, at any host, with conditional writes.
 //!
-//! They lose answers and their patience, repeat a request at another host, and send each release twice.
+//! They lose answers and their timeout, repeat a request at another host, and send each release twice.
 //!
 //! 1. Two clients never hold the lock at once.
 //! 2. The lock never stays taken without a holder: after the healing, clients take it again.

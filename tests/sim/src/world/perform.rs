@@ -238,7 +238,7 @@ impl World {
         }
         if self.settings.plant == Some(Plant::AckBeforePersist) {
             let life = self.hosts[number].this_life();
-            self.at(self.now, Event::Input(life, Box::new(Input::Persisted(persist.token, Ok(())))));
+            self.at(self.now, Event::Input(life, Box::new(Input::Persisted(persist.id, Ok(())))));
         }
         if self.hosts[number].doomed && (!persist.records.is_empty() || proposes) {
             self.hosts[number].doomed = false;
@@ -272,7 +272,7 @@ impl World {
                 return;
             }
             match committed.queued {
-                Queued::Persist(persist) if !early => self.input(number, Input::Persisted(persist.token, Ok(()))),
+                Queued::Persist(persist) if !early => self.input(number, Input::Persisted(persist.id, Ok(()))),
                 Queued::Persist(_) | Queued::File { .. } | Queued::Unlink(_) | Queued::Row { transfer: None, .. } => {}
                 Queued::Row { transfer: Some(transfer), .. } => self.landed(number, transfer),
             }
@@ -385,8 +385,8 @@ impl World {
             }
             self.network.carry(parcel, self.now, &mut self.rng, &mut self.tally).map(|at| (to, at))
         });
-        let patience = if arrival.is_some() { micros(kind.patience()) } else { CONNECT_TIMEOUT };
-        self.at(self.now + patience, Event::Answered(life, call, Err(CallError::Unreachable), 0));
+        let timeout = if arrival.is_some() { micros(kind.timeout()) } else { CONNECT_TIMEOUT };
+        self.at(self.now + timeout, Event::Answered(life, call, Err(CallError::Unreachable), 0));
         match arrival {
             Some((to, at)) => drop(self.at(at, Event::Request { to, back: Some((life, call)), request, bytes })),
             None if to.is_none() => self.acted(FaultKind::NewAddress),

@@ -295,9 +295,9 @@ impl World {
 
     /// The disk refuses a persist. The core must end, and a new one is built.
     fn refuse_persist(&mut self, host: usize) {
-        let Some(token) = self.hosts[host].disk.next_persist().filter(|_| self.hosts[host].core.is_some()) else { return };
+        let Some(persist_id) = self.hosts[host].disk.next_persist().filter(|_| self.hosts[host].core.is_some()) else { return };
         self.acted(FaultKind::DiskFault);
-        self.input(host, Input::Persisted(token, Err(StoreError("simulated".into()))));
+        self.input(host, Input::Persisted(persist_id, Err(StoreError("simulated".into()))));
         let stopped = self.hosts[host].core.as_ref().is_some_and(|core| Node::deadline(core).is_none());
         self.checker.require(stopped, || format!("n{host} goes on after a persist failed"));
         // The steps that waited for the disk are lost with the core.
