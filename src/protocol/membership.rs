@@ -124,7 +124,7 @@ pub enum Doubt {
 pub enum Heard {
     /// Nothing new, or nothing that the member must be told now.
     Usual,
-    /// It was suspect, and this node trusts it again. Unless it speaks from a later life, it should be told of the
+    /// It was suspect, and this node trusts it again. Unless it speaks from a later run, it should be told of the
     /// suspicion, so that it refutes it everywhere.
     Recovered(Option<Suspicion>),
     /// It is believed dead, left or forgotten and should be told, so that it raises its incarnation.
@@ -150,7 +150,7 @@ pub struct Membership {
     calls: Schedule<NodeId>,
     /// For each claim that changed within [`RECENT`], when it did.
     recent: Schedule<NodeId>,
-    /// Whether this node has merged another node's whole list in this life, or met a node with the same list.
+    /// Whether this node has merged another node's whole list in this run, or met a node with the same list.
     complete: bool,
     /// How often in a row recent changes were exchanged and the lists still differed.
     apart: u8,
@@ -168,7 +168,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// For a node that knows `members` from an earlier life.
+    /// For a node that knows `members` from an earlier run.
     pub fn new(me: Member, members: Vec<Member>, hasher: ItemHasher, now: Instant) -> Self {
         let mut membership = Self {
             peers: BTreeMap::new(),
@@ -280,7 +280,7 @@ impl Membership {
         Some(self.refuted)
     }
 
-    /// Whether a claim about this node is wrong, and not about an earlier life. A claim that the incarnation on its way
+    /// Whether a claim about this node is wrong, and not about an earlier run. A claim that the incarnation on its way
     /// to the disk already refutes needs no second refutation.
     pub(crate) fn denies(&self, claim: &Member) -> bool {
         let wrong = claim.state > self.me.state || claim.address != self.me.address;
@@ -397,25 +397,25 @@ impl Membership {
         Some(claim)
     }
 
-    /// A message came from `id`. That is a sign of life, unless it is from an earlier life.
+    /// A message came from `id`. That is a sign of life, unless it is from an earlier run.
     ///
     /// A suspect is trusted again at once. A member that was declared dead stays so until it raises its incarnation.
     pub fn on_heard(&mut self, id: NodeId, incarnation: u64, now: Instant) -> Heard {
         let Some(peer) = self.peers.get_mut(&id).filter(|peer| incarnation >= peer.member.incarnation) else { return Heard::Usual };
         peer.last_heard = Some(now);
         peer.address_taken = false;
-        let (state, same_life) = (peer.member.state, incarnation == peer.member.incarnation);
+        let (state, same_generation) = (peer.member.state, incarnation == peer.member.incarnation);
         match state {
             MemberState::Alive => Heard::Usual,
             MemberState::Suspect => {
                 let by = peer.suspicion.as_ref().and_then(Suspected::one).unwrap_or(self.me.id);
                 let suspicion = Suspicion { id, incarnation: peer.member.incarnation, by };
                 self.believe_state(id, MemberState::Alive, now);
-                Heard::Recovered(Some(suspicion).filter(|_| same_life))
+                Heard::Recovered(Some(suspicion).filter(|_| same_generation))
             }
             MemberState::Dead | MemberState::Left | MemberState::Forgotten => {
                 let told = peer.told.is_some_and(|at| now.since(at) < TELLING_INTERVAL);
-                let mistaken = same_life && !told;
+                let mistaken = same_generation && !told;
                 if mistaken {
                     peer.told = Some(now);
                 }
@@ -753,7 +753,7 @@ mod tests {
         let mut list = knowing((2..=10).map(|n| member(n, 1, MemberState::Alive)).collect());
         let suspect = member(2, 1, MemberState::Alive).id;
         let by = |n: u8, incarnation| Suspicion { id: suspect, incarnation, by: member(n, 1, MemberState::Alive).id };
-        assert_eq!(list.doubt(by(3, 0), Instant(0)), Doubt::Known, "an earlier life is not meant");
+        assert_eq!(list.doubt(by(3, 0), Instant(0)), Doubt::Known, "an earlier run is not meant");
         assert_eq!(list.doubt(by(3, 1), Instant(0)), Doubt::Raised);
         assert_eq!(list.doubt(by(3, 1), Instant(0)), Doubt::Known);
         assert_eq!(list.deaths.first(), Some(Instant(12 * SECOND)));
@@ -906,7 +906,7 @@ mod tests {
         list.merge(vec![others[1].clone()], Instant(0));
         assert!(!list.is_live(others[1].id), "an older list does not bring it back");
         list.merge(vec![member(3, 2, MemberState::Alive)], Instant(0));
-        assert!(list.is_live(others[1].id), "a new life does");
+        assert!(list.is_live(others[1].id), "a new run does");
         list.check();
     }
 

@@ -120,7 +120,7 @@ impl Config {
 pub struct Identity {
     /// Its first public key; the node id is made from it.
     pub key: PublicKey,
-    /// Incarnation of this life, already on disk.
+    /// Incarnation of this run, already on disk.
     pub incarnation: u64,
 }
 

@@ -10,10 +10,10 @@ pub enum Conflict {
     /// A peer has a record with a stamp of this node that this node does not remember.
     #[error("other nodes know writes of this node, up to the stamp {0}, that its store does not have")]
     UnknownStamp(Stamp),
-    /// A peer knows of a later life than this one.
+    /// A peer knows of a later run than this one.
     #[error("other nodes know this node with the incarnation {0}, which its store does not have")]
     UnknownIncarnation(u64),
-    /// Another node has the key, in this life or a later one.
+    /// Another node has the key, in this run or a later one.
     #[error("another node has the same key, at {0}")]
     Elsewhere(String),
     /// A peer knows a message of this node under a name that this node never gave, or never sent.

@@ -4,7 +4,7 @@
 //!
 //! 1. A member that answered a call at its address is **met**. All others are strangers. A member that moves is a
 //!    stranger until it answers at the new address.
-//! 2. Only met members are on disk, so a member that is known from an earlier life was met in one.
+//! 2. Only met members are on disk, so a member that is known from an earlier run was met in one.
 //! 3. Nodes talk to members that they have met, with two exceptions: half of the exchanges, and one of several members
 //!    picked at once, go to strangers, so that real ones are met soon.
 //! 4. A stranger makes way for a newcomer if the list is full.

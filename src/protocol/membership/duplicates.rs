@@ -5,19 +5,19 @@
 //! writer had seen all its earlier writes, so they replace versions that they never saw. The cure is the same as with
 //! `--restored`: keep the blobs, take a new key.
 //!
-//! 1. Stamps and incarnations leave a node only after they are on its disk, and an address lasts as long as a life. So
+//! 1. Stamps and incarnations leave a node only after they are on its disk, and an address lasts as long as a run. So
 //!    each of these is evidence: a record that names a stamp of this node beyond those that its own store knows for
-//!    that blob; a claim of an incarnation beyond its own; a claim that it is at another address in this life; a
+//!    that blob; a claim of an incarnation beyond its own; a claim that it is at another address in this run; a
 //!    message, a ballot or a vote of its own in the history that it does not remember. None of them happens to a node
 //!    that is alone with its key and forgot nothing, even if it crashed, moved, or was wrongly declared dead.
-//! 2. Claims about earlier lives are no evidence: the node may have started again under another address.
+//! 2. Claims about earlier runs are no evidence: the node may have started again under another address.
 //! 3. Only the node that makes the next key has it. So each of two nodes with one key gives it up at most once, and
 //!    then both are alone with theirs.
 //! 4. A node believes what others say of its past only while it may have forgotten some of it: until [`DOUBT`] after
-//!    another node first answered it in this life. Later it refutes such a claim with a greater incarnation. A copy
+//!    another node first answered it in this run. Later it refutes such a claim with a greater incarnation. A copy
 //!    that starts later is still in its own first minute, so the copy gives way. An open network signs nothing, so
 //!    there a liar can still make a node that has just started give up its key.
-//! 5. A key that replaced another one in this life never belonged to another node. The node keeps it, whatever others
+//! 5. A key that replaced another one in this run never belonged to another node. The node keeps it, whatever others
 //!    say.
 
 use std::time::Duration;
@@ -35,14 +35,14 @@ pub const DOUBT: Duration = Duration::from_secs(60);
 /// Decides whether this node is alone with its key.
 #[derive(Debug, Clone, Copy)]
 pub struct Uniqueness {
-    /// The incarnation with which this life began.
+    /// The incarnation with which this run began.
     born: u64,
     /// Until when this node believes others; `None` before another node has answered.
     doubts_until: Option<Instant>,
 }
 
 impl Uniqueness {
-    /// For a life that began as incarnation `born`, with a key that was on disk before.
+    /// For a run that began as incarnation `born`, with a key that was on disk before.
     pub fn new(born: u64) -> Self {
         Self { born, doubts_until: None }
     }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_life_or_another_address_in_this_one_is_evidence_and_slander_and_history_are_not() {
+    fn a_later_incarnation_or_another_address_in_this_one_is_evidence_and_slander_and_history_are_not() {
         // It started as incarnation 4, and refuted its death twice since.
         let (uniqueness, me) = (Uniqueness::new(4), claim(6, 1, MemberState::Alive));
         let found = |claim: Member| uniqueness.of_claims(&me, &[claim], Instant(0));

@@ -9,7 +9,7 @@ use super::*;
 
 const STATES: [MemberState; 5] = [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Left, MemberState::Forgotten];
 
-/// A claim about one of the nodes 1 to 6; node 1 is under test. One life has one address, because only its owner gives
+/// A claim about one of the nodes 1 to 6; node 1 is under test. One run has one address, because only its owner gives
 /// it.
 fn claim() -> impl Strategy<Value = Member> {
     (1..7_u8, 1..4_u64, 0..STATES.len()).prop_map(|(n, incarnation, state)| {

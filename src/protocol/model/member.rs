@@ -58,7 +58,7 @@ pub struct Member {
     pub id: NodeId,
     /// The base URL under which others reach it, such as `http://127.0.0.1:7701`.
     pub address: String,
-    /// The number of its life; only the node itself raises it.
+    /// Its incarnation number; only the node itself raises it.
     pub incarnation: u64,
     /// Its believed state.
     pub state: MemberState,

@@ -67,7 +67,7 @@ impl<S: Store> Node<S> {
         // This node does not probe the suspects because of others' suspicions: if every node did, there would be a storm
         // of probes.
         for suspicion in suspicions {
-            // This node refutes every suspicion of its present life, because the suspecter needs that to trust it again.
+            // This node refutes every suspicion of its present run, because the suspecter needs that to trust it again.
             let is_mine = (suspicion.id, suspicion.incarnation) == (self.id(), self.membership.me().incarnation);
             if !is_mine && !self.is_witness(from, suspicion.id) {
                 continue;
@@ -369,7 +369,7 @@ impl<S: Store> Node<S> {
         self.counters.heartbeats_heard += 1;
         self.merge_members(now, id, vec![claim], out);
         self.heard(now, id, heartbeat.incarnation, out);
-        // The node does not watch for more heartbeats of an earlier life, or of a member that has left or must first
+        // The node does not watch for more heartbeats of an earlier run, or of a member that has left or must first
         // refute its death.
         let is_current = |member: &Member| member.incarnation == heartbeat.incarnation && member.state == MemberState::Alive;
         if self.membership.member(id).is_some_and(is_current)
@@ -431,7 +431,7 @@ impl<S: Store> Node<S> {
     /// Gives up the identity: from now on nothing leaves under it. The core still waits for earlier writes, so that
     /// their clients learn that they are durable. Other nodes hear of those writes under the next identity.
     fn renounce(&mut self, conflict: Option<Conflict>) -> bool {
-        // A node that is about to stop finds the conflict in its next life.
+        // A node that is about to stop finds the conflict in its next run.
         if !self.leaving && self.renounced.is_none() {
             self.renounced = conflict;
         }

@@ -251,7 +251,7 @@ fn others_experience_shortens_the_time_and_the_same_word_again_does_not() {
 }
 
 #[test]
-fn a_later_life_ends_a_suspicion_and_is_told_on() {
+fn a_later_incarnation_ends_a_suspicion_and_is_told_on() {
     let mut node = Played::knowing(9);
     node.hear_suspicion(2, 3);
     assert_eq!(node.state(2), MemberState::Suspect);

@@ -430,7 +430,7 @@ impl Disk {
         self.platter.borrow_mut().base = Some(Rc::clone(base));
     }
 
-    /// Sets the members that are known from an earlier life.
+    /// Sets the members that are known from an earlier generation.
     pub(crate) fn remember(&mut self, members: Vec<Member>) {
         self.platter.borrow_mut().members = members.into_iter().map(|member| (member.id, member)).collect();
     }

@@ -1,10 +1,10 @@
 //! Hostile messages: whatever strangers send, no node ends, hangs, or breaks its own assertions.
 //!
-//! In a life, a few nodes talk to each other while a liar changes their messages ([`lies`]), and also the receivers and
+//! In a generation, a few nodes talk to each other while a liar changes their messages ([`lies`]), and also the receivers and
 //! senders ([`arena`]). The test does not check what the nodes believe in the end, because a liar that speaks in the
 //! name of others can deceive them. A world with hostile hosts checks that.
 //!
-//! The same seed gives the same life. Only the processor time of an input is measured, with the clock of the thread.
+//! The same seed gives the same generation. Only the processor time of an input is measured, with the clock of the thread.
 
 mod arena;
 mod lies;
@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use arena::Arena;
 
-/// Messages with a lie in one life.
-const LIES_IN_A_LIFE: u64 = 1000;
-/// A life takes a small part of a second. One that takes this long hangs.
+/// Messages with a lie in one generation.
+const LIES_PER_GENERATION: u64 = 1000;
+/// A generation takes a small part of a second. One that takes this long hangs.
 const HANGS: Duration = Duration::from_secs(60);
 /// An input that takes this long is slow. Most inputs take a hundredth of it.
 const LONG: Duration = Duration::from_millis(10);
@@ -39,7 +39,7 @@ pub struct Survived {
     pub slowest: Duration,
     /// The input that took it.
     pub slowest_input: String,
-    /// The seed of the life with that input.
+    /// The seed of the generation with that input.
     pub slowest_seed: u64,
     /// Lives that ended badly: their seed, and why.
     pub failures: Vec<(u64, String)>,
@@ -57,19 +57,19 @@ impl Survived {
     }
 }
 
-/// Runs one life, and runs it again if an input took long. The input takes as long again, unless the machine was busy.
+/// Runs one generation, and runs it again if an input took long. The input takes as long again, unless the machine was busy.
 fn live(seed: u64) -> Survived {
     let first = live_once(seed);
     if first.slowest < LONG || !first.failures.is_empty() {
         first
     } else {
-        std::cmp::min_by_key(first, live_once(seed), |life| life.slowest)
+        std::cmp::min_by_key(first, live_once(seed), |generation| generation.slowest)
     }
 }
 
 fn live_once(seed: u64) -> Survived {
     let mut arena = Arena::new(seed);
-    let ran = std::panic::catch_unwind(AssertUnwindSafe(|| arena.run(LIES_IN_A_LIFE)));
+    let ran = std::panic::catch_unwind(AssertUnwindSafe(|| arena.run(LIES_PER_GENERATION)));
     let mut survived = Survived { slowest_seed: seed, ..arena.survived().clone() };
     if let Err(panic) = ran {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
@@ -79,8 +79,8 @@ fn live_once(seed: u64) -> Survived {
     survived
 }
 
-/// Runs lives from the seed `first` on, on `threads` threads, until `lies` lies were told. If a life hangs, it ends
-/// early and leaves the life's thread behind.
+/// Runs generations from the seed `first` on, on `threads` threads, until `lies` lies were told. If a generation hangs, it ends
+/// early and leaves the generation's thread behind.
 pub fn outlive(first: u64, lies: u64, threads: usize) -> Survived {
     let (seeds, told) = (Arc::new(AtomicU64::new(first)), Arc::new(AtomicU64::new(0)));
     let (sender, lives) = mpsc::channel();

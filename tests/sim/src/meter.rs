@@ -156,9 +156,9 @@ pub struct Report {
     pub dead: Samples,
     /// Time from a process's death until all running nodes believe it dead.
     pub known: Samples,
-    /// Number of lives in which a running node was suspected by another.
+    /// Number of generations in which a running node was suspected by another.
     pub false_suspicions: u64,
-    /// Number of lives in which a running node was believed dead by another.
+    /// Number of generations in which a running node was believed dead by another.
     pub false_deaths: u64,
     /// Incarnations raised.
     pub refutations: u64,

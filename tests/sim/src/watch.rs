@@ -17,7 +17,7 @@ struct Killed {
 
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// Nodes that run, with the number of their life.
+    /// Running nodes, with the number of their generation.
     running: BTreeMap<NodeId, u64>,
     killed: BTreeMap<NodeId, Killed>,
     /// The hosts that believe a node dead.
@@ -27,9 +27,9 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn on_start(&mut self, node: NodeId, life: u64) {
+    pub(crate) fn on_start(&mut self, node: NodeId, generation: u64) {
         self.killed.remove(&node);
-        self.running.insert(node, life);
+        self.running.insert(node, generation);
     }
 
     /// A process ends. `unannounced` says that it told no other node.
@@ -50,8 +50,8 @@ impl Watch {
         }
         let all = believers.len() >= self.running.len();
         match (self.running.get(&node), state) {
-            (Some(life), MemberState::Suspect) => report.false_suspicions += u64::from(self.suspected_in.insert((node, *life))),
-            (Some(life), MemberState::Dead) => report.false_deaths += u64::from(self.buried_in.insert((node, *life))),
+            (Some(generation), MemberState::Suspect) => report.false_suspicions += u64::from(self.suspected_in.insert((node, *generation))),
+            (Some(generation), MemberState::Dead) => report.false_deaths += u64::from(self.buried_in.insert((node, *generation))),
             (Some(_), MemberState::Alive | MemberState::Left | MemberState::Forgotten) | (None, _) => {}
         }
         let Some(killed) = self.killed.get_mut(&node) else { return };

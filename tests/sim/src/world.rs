@@ -51,7 +51,7 @@ use crate::plant::Plant;
 use crate::quorum::Quorums;
 use crate::transcript::Transcript;
 use crate::watch::Watch;
-use events::{Arrived, Event, Life};
+use events::{Arrived, Event, Generation};
 use host::Host;
 
 /// Microseconds.
@@ -236,7 +236,7 @@ impl World {
         world
     }
 
-    /// Adds `count` hosts that know each other from an earlier life. They start at once, so that none calls one that
+    /// Adds `count` hosts that know each other from an earlier generation. They start at once, so that none calls one that
     /// does not run yet.
     pub fn acquainted(&mut self, count: usize) {
         let hosts: Vec<usize> = (0..count).map(|_| self.add()).collect();

@@ -81,7 +81,7 @@ fn a_copied_disk_makes_two_nodes_and_what_both_wrote_apart_is_kept() {
 }
 
 #[test]
-fn a_disk_put_back_within_one_life_has_everything_again_under_a_new_key() {
+fn a_disk_put_back_within_one_generation_has_everything_again_under_a_new_key() {
     let mut world = network();
     let was = world.id(0);
     world.back_up(0);

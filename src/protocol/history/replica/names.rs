@@ -3,7 +3,7 @@
 //! A node sends a message to others while its disk still writes it, so that a client does not wait for both in turn.
 //! After a crash, others may know a message that the disk has forgotten. So its name is never used again:
 //!
-//! 1. The first message of each life is durable before it is sent. After that, a message is sent only if its number is
+//! 1. The first message of each run is durable before it is sent. After that, a message is sent only if its number is
 //!    at most [`EARLY`] beyond that of the last durable one.
 //! 2. So a node that starts again skips [`EARLY`] numbers after the last one that it remembers. The first message after
 //!    this gap names the last one before it ([`Message::follows`](crate::history::message::Message::follows)). Messages
@@ -24,7 +24,7 @@ pub(super) struct MessageNames {
     last: u64,
     /// The last message before the skipped numbers, until another message names it.
     before: Option<MessageId>,
-    /// The number of the last message that became durable in this life.
+    /// The number of the last message that became durable in this run.
     durable: Option<u64>,
 }
 

@@ -29,7 +29,7 @@ use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
 use crate::planted::{Bug, is_planted};
 
-/// The ids under which messages are a node's own. If the disk does not know the node's key, this is the first life
+/// The ids under which messages are a node's own. If the disk does not know the node's key, this is the first run
 /// under that key, and the stored messages were sent under the key before it.
 pub(super) fn owner(me: NodeId, remembered: &Remembered) -> Owner {
     let Some(last) = remembered.owner.clone().filter(|owner| owner.node != me) else {

@@ -1,7 +1,7 @@
 //! The signatures that a node of a closed network puts on its claims and its versions.
 //!
 //! 1. A node signs its address and its incarnation, together with its admission. So no other node can move it, give it
-//!    another life, or call it its own. The state in a claim is what others believe, and is not signed.
+//!    another run, or call it its own. The state in a claim is what others believe, and is not signed.
 //! 2. A node may replace its key: the old one signs the new one. Its id, made from the first key, stays.
 //! 3. A node signs each of its versions, together with the GUID.
 
@@ -127,8 +127,8 @@ impl Member {
             return false;
         }
         let same_keys = known.is_some_and(|known| known.admission == *admission && known.successors == *successors);
-        let same_life = held.is_some_and(|held| held.incarnation == self.incarnation && held.address == self.address);
-        let same_claim = same_keys && same_life && known.is_some_and(|known| known.signature == *signature);
+        let same_generation = held.is_some_and(|held| held.incarnation == self.incarnation && held.address == self.address);
+        let same_claim = same_keys && same_generation && known.is_some_and(|known| known.signature == *signature);
         let keys_hold = || admission.admits(network, self.key) && self.keys().zip(successors).all(|(old, new)| new.follows(old, network));
         (same_keys || keys_hold())
             && (same_claim || self.present_key().has_signed(&claimed(network, self, admission), *signature))

@@ -124,7 +124,7 @@ fn an_owner_expels_its_own_nodes_and_the_founder_everybody() {
 }
 
 #[test]
-fn only_a_node_itself_says_where_it_is_in_which_life_and_whose() {
+fn only_a_node_itself_says_where_it_is_in_which_incarnation_and_whose() {
     let real = member(20, &for_ada());
     let changes: [fn(&mut Member); 5] = [
         |claim| claim.incarnation += 1,

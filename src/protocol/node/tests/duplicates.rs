@@ -27,7 +27,7 @@ fn member(n: u8, incarnation: u64, port: u8) -> Member {
     Member { id: NodeId::from_public_key(&key.0), address, incarnation, state: MemberState::Alive, key, proof: None }
 }
 
-/// Node 1 in its fourth life, which knows node 2.
+/// Node 1 in its fourth run, which knows node 2.
 fn node() -> Node<MemoryStore> {
     let config = Config { bootstraps: vec!["http://b".into()], ..Config::new("c", member(1, 4, 1).address) };
     let identity = Identity { key: PublicKey([1; 32]), incarnation: 4 };

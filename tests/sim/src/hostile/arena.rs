@@ -21,7 +21,7 @@ use crate::disk::{Bytes, Disk, Queued, View};
 
 /// Number of nodes.
 const NODES: usize = 4;
-/// When every life begins, in milliseconds since 1970.
+/// When every generation begins, in milliseconds since 1970.
 const EPOCH: u64 = 1_800_000_000_000;
 const CLUSTER: &str = "c";
 
@@ -41,7 +41,7 @@ struct Host {
     asked: BTreeMap<PeerCall, Asker>,
 }
 
-/// The nodes of one life.
+/// The nodes of one generation.
 #[derive(Debug)]
 pub(super) struct Arena {
     rng: ChaCha8Rng,

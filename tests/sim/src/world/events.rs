@@ -1,7 +1,7 @@
 //! Events: what happens, when, and in whose process.
 //!
 //! 1. Events happen one at a time, in the order of their time, and then in the order in which they were made.
-//! 2. While a process is stopped or busy, its events wait in its inbox. An event for an earlier life is dropped.
+//! 2. While a process is stopped or busy, its events wait in its inbox. An event for an earlier generation is dropped.
 //! 3. After the first broken rule nothing more happens.
 
 use std::time::Duration;
@@ -15,45 +15,45 @@ use super::{NOTABLE_DRIFT, World, micros};
 use crate::disk::Bytes;
 use crate::faults::{Cpu, FaultKind};
 
-/// A host and the number of its life. An event for an earlier life is dropped.
-pub(super) type Life = (usize, u64);
+/// A host and the number of its generation. An event for an earlier generation is dropped.
+pub(super) type Generation = (usize, u64);
 
 #[derive(Debug)]
 pub(super) enum Event {
-    Tick(Life),
+    Tick(Generation),
     Request {
         to: usize,
-        back: Option<(Life, OwnCall)>,
+        back: Option<(Generation, OwnCall)>,
         request: Envelope<Request>,
         bytes: u64,
     },
-    Answered(Life, OwnCall, Result<Envelope<Answer>, CallError>, u64),
+    Answered(Generation, OwnCall, Result<Envelope<Answer>, CallError>, u64),
     Join {
-        from: Life,
+        from: Generation,
         call: OwnCall,
         join: Envelope<Join>,
     },
-    Joined(Life, OwnCall, Result<Introduction, CallError>),
+    Joined(Generation, OwnCall, Result<Introduction, CallError>),
     Serve {
         from: usize,
-        to: Life,
+        to: Generation,
         fetch: Fetch,
     },
     Arrive {
-        to: Life,
+        to: Generation,
         transfer: TransferId,
         results: Vec<(ContentHash, Arrived)>,
     },
-    Synced(Life),
-    Input(Life, Box<Input>),
+    Synced(Generation),
+    Input(Generation, Box<Input>),
     Start(usize),
-    Stop(Life),
+    Stop(Generation),
     Write,
     Say,
     Trouble,
     Mend(u64),
     Relief(usize),
-    Doom(Life),
+    Doom(Generation),
     BootstrapUp,
     /// Something happens that moves copies.
     Stir,
@@ -66,9 +66,9 @@ pub(super) enum Event {
     /// A scrub reads everything on the disk of a host.
     Scrub(usize),
     /// The identity of a host has ended, so it takes a new key.
-    NewKey(Life),
+    NewKey(Generation),
     /// A host that was stopped or busy goes on.
-    Wake(Life),
+    Wake(Generation),
 }
 
 impl Event {
@@ -152,8 +152,8 @@ impl World {
         key
     }
 
-    pub(super) fn lives(&self, (host, life): Life) -> bool {
-        self.hosts.get(host).is_some_and(|host| host.life == life && host.core.is_some())
+    pub(super) fn lives(&self, (host, generation): Generation) -> bool {
+        self.hosts.get(host).is_some_and(|host| host.generation == generation && host.core.is_some())
     }
 
     /// Lets an event happen now, or when the process that handles it is free.
@@ -169,8 +169,8 @@ impl World {
         }
         host.inbox.push_back(event);
         if host.inbox.len() == 1 {
-            let (at, life) = (host.held_until(), host.this_life());
-            self.at(at, Event::Wake(life));
+            let (at, generation) = (host.held_until(), host.this_generation());
+            self.at(at, Event::Wake(generation));
         }
         if paused {
             self.acted(FaultKind::Pause);
@@ -178,17 +178,17 @@ impl World {
     }
 
     /// Handles the first event in the inbox, and comes back for the next.
-    pub(super) fn wake(&mut self, life: Life) {
-        let number = life.0;
+    pub(super) fn wake(&mut self, generation: Generation) {
+        let number = generation.0;
         if self.hosts[number].held_until() <= self.now
             && let Some(event) = self.hosts[number].inbox.pop_front()
         {
             self.happen(event);
         }
-        // Handling may have ended this life.
-        if self.lives(life) && !self.hosts[number].inbox.is_empty() {
+        // Handling may have ended this generation.
+        if self.lives(generation) && !self.hosts[number].inbox.is_empty() {
             let at = self.hosts[number].held_until().max(self.now);
-            self.at(at, Event::Wake(life));
+            self.at(at, Event::Wake(generation));
         }
     }
 
@@ -201,26 +201,26 @@ impl World {
 
     pub(super) fn happen(&mut self, event: Event) {
         match event {
-            Event::Tick(life) if self.lives(life) => {
-                self.hosts[life.0].tick = None;
-                if self.hosts[life.0].drifted(self.now) > NOTABLE_DRIFT {
+            Event::Tick(generation) if self.lives(generation) => {
+                self.hosts[generation.0].tick = None;
+                if self.hosts[generation.0].drifted(self.now) > NOTABLE_DRIFT {
                     self.acted(FaultKind::ClockDrift);
                 }
-                self.input(life.0, Input::Tick);
+                self.input(generation.0, Input::Tick);
             }
             Event::Request { to, back, request, bytes } => self.deliver(to, back, request, bytes),
-            Event::Answered(life, call, result, bytes) => self.answered(life, call, result, bytes),
+            Event::Answered(generation, call, result, bytes) => self.answered(generation, call, result, bytes),
             Event::Join { from, call, join } => self.register(from, call, &join),
-            Event::Joined(life, call, result) => self.joined(life, call, result),
+            Event::Joined(generation, call, result) => self.joined(generation, call, result),
             Event::Serve { from, to, fetch } => self.serve(from, to, &fetch),
             Event::Arrive { to, transfer, results } => self.arrive(to, transfer, results),
-            Event::Synced(life) if self.lives(life) => self.synced(life.0),
-            Event::Input(life, input) if self.lives(life) => self.input(life.0, *input),
+            Event::Synced(generation) if self.lives(generation) => self.synced(generation.0),
+            Event::Input(generation, input) if self.lives(generation) => self.input(generation.0, *input),
             Event::Start(host) => self.start_process(host),
-            Event::Stop(life) if self.lives(life) => self.kill(life.0, usize::MAX),
-            Event::Doom(life) if self.lives(life) => self.crash_losing(life.0),
-            Event::NewKey(life) if self.lives(life) => self.take_key(life.0),
-            Event::Wake(life) if self.lives(life) => self.wake(life),
+            Event::Stop(generation) if self.lives(generation) => self.kill(generation.0, usize::MAX),
+            Event::Doom(generation) if self.lives(generation) => self.crash_losing(generation.0),
+            Event::NewKey(generation) if self.lives(generation) => self.take_key(generation.0),
+            Event::Wake(generation) if self.lives(generation) => self.wake(generation),
             Event::Tick(_) | Event::Synced(_) | Event::Input(..) | Event::Stop(_) | Event::Doom(_) | Event::NewKey(_) | Event::Wake(_) => {}
             Event::PutBack(host) => self.put_back_by_dice(host),
             Event::Scrub(host) => self.scrub(host),

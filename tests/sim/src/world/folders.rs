@@ -33,7 +33,7 @@ impl World {
     /// Keeps the state of a host's disk, as a backup does.
     pub fn back_up(&mut self, number: usize) {
         let host = &mut self.hosts[number];
-        if host.life > 0 && host.kept.is_none() {
+        if host.generation > 0 && host.kept.is_none() {
             self.chronicle.on_copy(&host.disk.history(), self.plan.has(FaultKind::TwoFounders));
             host.kept = Some(Kept { platter: host.disk.image(), key: host.key.clone(), horizon: self.checker.horizon(host.id) });
         }
@@ -121,7 +121,7 @@ impl World {
     /// Copies the disk of a host, and starts a node on the copy.
     pub(super) fn copy_by_dice(&mut self, number: usize) {
         let again = if self.careless { Again::Unawares } else { Again::Restored };
-        if self.hosts[number].life > 0 && self.has_room() {
+        if self.hosts[number].generation > 0 && self.has_room() {
             let copy = self.copy_disk(number, again);
             self.skew(copy);
             self.start_process(copy);
@@ -133,8 +133,8 @@ impl World {
         self.note(Some(number), format_args!("gives up its key: {conflict}"));
         let id = self.hosts[number].id;
         self.checker.on_renounced(number, id, &conflict.to_string());
-        let life = self.hosts[number].this_life();
-        self.at(self.now, Event::NewKey(life));
+        let generation = self.hosts[number].this_generation();
+        self.at(self.now, Event::NewKey(generation));
     }
 
     /// Some of the steps that wait for the disk get there. Then the host takes a new key, and a new core starts. (No

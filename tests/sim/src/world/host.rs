@@ -16,7 +16,7 @@ use rand::{Rng, RngExt};
 
 use super::folders::Kept;
 use super::owners::HOSTILE;
-use super::{CLUSTER, EPOCH, Event, Life, World};
+use super::{CLUSTER, EPOCH, Event, Generation, World};
 use crate::disk::{Disk, View};
 use crate::faults::FaultKind;
 use crate::plant::Plant;
@@ -44,7 +44,7 @@ pub(super) struct Landing {
 #[derive(Debug)]
 pub(super) struct Asked {
     /// Where the answer goes; `None` if the request is a duplicate.
-    pub(super) back: Option<(Life, OwnCall)>,
+    pub(super) back: Option<(Generation, OwnCall)>,
     pub(super) kind: Kind,
     /// It comes from the hostile guest.
     pub(super) is_hostile: bool,
@@ -75,7 +75,7 @@ pub(super) struct Host {
     /// The core; `None` while the process does not run.
     pub(super) core: Option<Node<View>>,
     /// Counts the starts of the process; 0 before the first.
-    pub(super) life: u64,
+    pub(super) generation: u64,
     /// When the process started, in the world's microseconds.
     born: u64,
     /// How wrong its wall clock is, in milliseconds.
@@ -148,7 +148,7 @@ impl Host {
             kept: None,
             follows: None,
             core: None,
-            life: 0,
+            generation: 0,
             born: 0,
             skew: 0,
             drift: 0,
@@ -233,8 +233,8 @@ impl Host {
         })
     }
 
-    pub(super) fn this_life(&self) -> Life {
-        (self.number, self.life)
+    pub(super) fn this_generation(&self) -> Generation {
+        (self.number, self.generation)
     }
 
     fn forget_process(&mut self) {
@@ -266,7 +266,7 @@ impl World {
         let unfounded = host.disk.platter().unfounded();
         self.checker.require(unfounded.is_none(), || format!("n{number} starts with a row and without the file of a payload"));
         let host = &mut self.hosts[number];
-        host.life += 1;
+        host.generation += 1;
         host.born = now;
         let (address, bootstraps) = (host.address.clone(), self.bootstraps.clone());
         let (found, voters) = (self.founders.contains(&number), self.seats);
@@ -276,7 +276,7 @@ impl World {
         let config =
             Config { placement, cluster: CLUSTER.into(), address, bootstraps, heartbeats: false, standalone: false, found, voters, papers };
         let identity = Identity { key: host.key.public(), incarnation };
-        let (told, again, id, life) = (host.told, host.life > 1, host.id, host.life);
+        let (told, again, id, generation) = (host.told, host.generation > 1, host.id, host.generation);
         let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());
         match Node::new(config, identity, members, contacts, host.disk.view(), seed, host.now(now)) {
             Ok(mut core) => {
@@ -293,7 +293,7 @@ impl World {
         self.require_of_history(told_before);
         self.quorums.on_start(id, &self.hosts[number].disk.history());
         self.checker.on_issued(id, incarnation);
-        self.watch.on_start(id, life);
+        self.watch.on_start(id, generation);
         if again && follows.is_none() {
             self.acted(FaultKind::Restart);
         }
@@ -353,7 +353,7 @@ impl World {
     pub(super) fn arm(&mut self, number: usize) {
         let now = self.now;
         let Some(host) = self.hosts.get_mut(number) else { return };
-        let life = host.this_life();
+        let generation = host.this_generation();
         let wanted = host.core.as_ref().and_then(Node::deadline).map(|deadline| host.world_time(deadline));
         if host.tick.map(|(at, _)| at) == wanted {
             return;
@@ -366,7 +366,7 @@ impl World {
             host.hurries = if at > now { 0 } else { host.hurries + 1 };
             let spins = host.hurries > MOST_HURRIES;
             self.checker.require(!spins, || format!("n{number} wants a tick at {at}, it is {now} already, and nothing comes of it"));
-            let tick = self.at(at.max(now), Event::Tick(life));
+            let tick = self.at(at.max(now), Event::Tick(generation));
             self.hosts[number].tick = Some(tick);
         }
     }

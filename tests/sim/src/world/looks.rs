@@ -11,7 +11,7 @@ use super::host::Host;
 impl World {
     /// Why the network is not yet at rest with everything everywhere; `None` when it is.
     pub fn gap(&self) -> Option<String> {
-        let running: Vec<&Host> = self.honest().filter(|host| host.life > 0).collect();
+        let running: Vec<&Host> = self.honest().filter(|host| host.generation > 0).collect();
         if let Some(host) = running.iter().find(|host| host.core.is_none()) {
             return Some(format!("n{} does not run", host.number));
         }

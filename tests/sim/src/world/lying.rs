@@ -2,7 +2,7 @@
 //!
 //! 1. It accuses all members, invents new ones, and gives records and pages of the history late, in part or not at all.
 //! 2. It is a trusted node, so it tells no lie that only a signature could reveal. It neither writes nor votes in the
-//!    name of others, and gives no other node another address or life. (The guest of [`super::forging`] does all that.)
+//!    name of others, and gives no other node another address or generation. (The guest of [`super::forging`] does all that.)
 //! 3. When it is honest again, the network must come to rest like any other: nothing acknowledged is lost, all records
 //!    and histories are alike, and all nodes believe each other alive.
 

@@ -13,7 +13,7 @@ use rand::RngExt;
 
 use super::host::Asked;
 use super::promises::Promise;
-use super::{BOOTSTRAP_HOST, CHECKED_IN_LARGE_WORLD, CONNECT_TIMEOUT, Event, JOIN_TIMEOUT, Life};
+use super::{BOOTSTRAP_HOST, CHECKED_IN_LARGE_WORLD, CONNECT_TIMEOUT, Event, Generation, JOIN_TIMEOUT};
 use super::{SMALL_WORLD, WRITTEN_OUT, World, micros};
 use crate::checker::Writing;
 use crate::client::Wish;
@@ -81,8 +81,8 @@ impl World {
             }
             Output::Stop(error) => {
                 self.note(Some(number), format_args!("core ends: {error}"));
-                let life = self.hosts[number].this_life();
-                self.at(self.now, Event::Stop(life));
+                let generation = self.hosts[number].this_generation();
+                self.at(self.now, Event::Stop(generation));
                 self.at(self.now + 100_000, Event::Start(number));
             }
         }
@@ -237,14 +237,14 @@ impl World {
             self.note(Some(number), format_args!("persists members [{members}]"));
         }
         if self.settings.plant == Some(Plant::AckBeforePersist) {
-            let life = self.hosts[number].this_life();
-            self.at(self.now, Event::Input(life, Box::new(Input::Persisted(persist.id, Ok(())))));
+            let generation = self.hosts[number].this_generation();
+            self.at(self.now, Event::Input(generation, Box::new(Input::Persisted(persist.id, Ok(())))));
         }
         if self.hosts[number].doomed && (!persist.records.is_empty() || proposes) {
             self.hosts[number].doomed = false;
             let at = self.now + self.rng.random_range(0..self.plan.fsync);
-            let life = self.hosts[number].this_life();
-            self.at(at, Event::Doom(life));
+            let generation = self.hosts[number].this_generation();
+            self.at(at, Event::Doom(generation));
         }
         self.hosts[number].disk.queue(Queued::Persist(persist));
         self.sync(number);
@@ -257,8 +257,8 @@ impl World {
             if self.hosts[number].slow {
                 self.acted(FaultKind::SlowDisk);
             }
-            let life = self.hosts[number].this_life();
-            self.at(self.now + took, Event::Synced(life));
+            let generation = self.hosts[number].this_generation();
+            self.at(self.now + took, Event::Synced(generation));
         }
     }
 
@@ -266,9 +266,9 @@ impl World {
         let committed = self.hosts[number].disk.finish();
         committed.iter().for_each(|committed| self.check_commit(number, committed));
         let early = self.settings.plant == Some(Plant::AckBeforePersist);
-        let life = self.hosts[number].this_life();
+        let generation = self.hosts[number].this_generation();
         for committed in committed {
-            if !self.lives(life) {
+            if !self.lives(generation) {
                 return;
             }
             match committed.queued {
@@ -365,12 +365,12 @@ impl World {
         if self.counts(number) {
             self.report.of(kind).on_request(wire::PATH + kind.name().len() as u64, bytes);
         }
-        let life = self.hosts[number].this_life();
+        let generation = self.hosts[number].this_generation();
         self.hosts[number].calls.insert(call, Some(kind));
         // TLS ends a call to a member that has another key by now, before anything is sent.
         let there = to.map(|to| &self.hosts[to]).filter(|host| host.core.is_some() && Some(host.id) == target.id);
         if let Some(found) = there.map(|host| host.key_id).filter(|found| Some(*found) != target.key) {
-            self.at(self.now + HANDSHAKE, Event::Answered(life, call, Err(CallError::AnotherNode(found)), 0));
+            self.at(self.now + HANDSHAKE, Event::Answered(generation, call, Err(CallError::AnotherNode(found)), 0));
             return;
         }
         let arrival = to.and_then(|to| {
@@ -386,26 +386,26 @@ impl World {
             self.network.carry(parcel, self.now, &mut self.rng, &mut self.tally).map(|at| (to, at))
         });
         let timeout = if arrival.is_some() { micros(kind.timeout()) } else { CONNECT_TIMEOUT };
-        self.at(self.now + timeout, Event::Answered(life, call, Err(CallError::Unreachable), 0));
+        self.at(self.now + timeout, Event::Answered(generation, call, Err(CallError::Unreachable), 0));
         match arrival {
-            Some((to, at)) => drop(self.at(at, Event::Request { to, back: Some((life, call)), request, bytes })),
+            Some((to, at)) => drop(self.at(at, Event::Request { to, back: Some((generation, call)), request, bytes })),
             None if to.is_none() => self.acted(FaultKind::NewAddress),
             None => {}
         }
     }
 
-    pub(super) fn deliver(&mut self, to: usize, back: Option<(Life, OwnCall)>, mut request: Envelope<Request>, bytes: u64) {
+    pub(super) fn deliver(&mut self, to: usize, back: Option<(Generation, OwnCall)>, mut request: Envelope<Request>, bytes: u64) {
         if self.hosts[to].core.is_none() {
             // No process listens there. The caller learns that as fast as an answer would travel.
-            if let Some((life, call)) = back
+            if let Some((generation, call)) = back
                 && let Some(at) = self.network.carry(
-                    Parcel { from: to, to: life.0, half: Half::Answer, bytes: 0 },
+                    Parcel { from: to, to: generation.0, half: Half::Answer, bytes: 0 },
                     self.now,
                     &mut self.rng,
                     &mut self.tally,
                 )
             {
-                self.at(at, Event::Answered(life, call, Err(CallError::Unreachable), 0));
+                self.at(at, Event::Answered(generation, call, Err(CallError::Unreachable), 0));
             }
             return;
         }
@@ -484,34 +484,34 @@ impl World {
             self.report.of(kind).on_answer(bytes);
         }
         self.occupy(number, bytes);
-        let Some((life, call)) = back else { return };
+        let Some((generation, call)) = back else { return };
         if kind == Kind::Exchange && self.hosts.len() <= MEETINGS_KEPT {
-            self.meetings.entry((life.0, number)).or_insert(self.now);
+            self.meetings.entry((generation.0, number)).or_insert(self.now);
         }
-        let parcel = Parcel { from: number, to: life.0, half: Half::Answer, bytes };
+        let parcel = Parcel { from: number, to: generation.0, half: Half::Answer, bytes };
         if let Some(at) = self.network.carry(parcel, self.now, &mut self.rng, &mut self.tally) {
-            self.at(at, Event::Answered(life, call, result, bytes));
+            self.at(at, Event::Answered(generation, call, result, bytes));
         }
     }
 
-    pub(super) fn answered(&mut self, life: Life, call: OwnCall, mut result: Result<Envelope<Answer>, CallError>, bytes: u64) {
-        if !self.lives(life) {
+    pub(super) fn answered(&mut self, generation: Generation, call: OwnCall, mut result: Result<Envelope<Answer>, CallError>, bytes: u64) {
+        if !self.lives(generation) {
             return;
         }
-        let Some(kind) = self.hosts[life.0].calls.remove(&call) else { return };
-        self.occupy(life.0, bytes);
+        let Some(kind) = self.hosts[generation.0].calls.remove(&call) else { return };
+        self.occupy(generation.0, bytes);
         if let Ok(Envelope { body: Answer::Layout(layout), .. }) = &mut result {
-            self.distort(life.0, layout);
+            self.distort(generation.0, layout);
         }
         if self.transcript.is_on() {
             let (from, text) = match &result {
                 Ok(answer) => (self.transcript.node(answer.sender), self.transcript.answer(&answer.body)),
                 Err(error) => ("nobody".into(), format!("{error:?}")),
             };
-            self.note(Some(life.0), format_args!("<- {from}  {text}"));
+            self.note(Some(generation.0), format_args!("<- {from}  {text}"));
         }
         if let (Some(kind), Ok(answer)) = (kind, &mut result) {
-            if self.counts(life.0) {
+            if self.counts(generation.0) {
                 self.report.of(kind).answered += 1;
                 if matches!(kind, Kind::Cells | Kind::Partitions | Kind::Sketches | Kind::Items) {
                     self.searched_until = self.now;
@@ -519,10 +519,10 @@ impl World {
             }
             self.report.copies += wire::said_in_answer(&mut answer.body).entries().len() as u64;
             if let (Some(broadcasts), Answer::History(said)) = (&mut self.broadcasts, &answer.body) {
-                broadcasts.on_answer(answer.sender, self.hosts[life.0].id, said);
+                broadcasts.on_answer(answer.sender, self.hosts[generation.0].id, said);
             }
         }
-        self.input(life.0, Input::Answered(call, result));
+        self.input(generation.0, Input::Answered(call, result));
     }
 
     fn join(&mut self, number: usize, call: OwnCall, join: Envelope<Join>) {
@@ -530,20 +530,20 @@ impl World {
         self.check_sent(number, join.incarnation, &Said { members: Some(&mut claim), ..Said::default() });
         self.report.joins.on_request("/join".len() as u64, if self.weighs() { wire::weight(&join) } else { 0 });
         self.note(Some(number), format_args!("-> bootstrap  join"));
-        let life = self.hosts[number].this_life();
+        let generation = self.hosts[number].this_generation();
         self.hosts[number].calls.insert(call, None);
-        self.at(self.now + JOIN_TIMEOUT, Event::Joined(life, call, Err(CallError::Unreachable)));
+        self.at(self.now + JOIN_TIMEOUT, Event::Joined(generation, call, Err(CallError::Unreachable)));
         if let Some(at) = self.network.carry(
             Parcel { from: number, to: BOOTSTRAP_HOST, half: Half::Request, bytes: 0 },
             self.now,
             &mut self.rng,
             &mut self.tally,
         ) {
-            self.at(at, Event::Join { from: life, call, join });
+            self.at(at, Event::Join { from: generation, call, join });
         }
     }
 
-    pub(super) fn register(&mut self, from: Life, call: OwnCall, join: &Envelope<Join>) {
+    pub(super) fn register(&mut self, from: Generation, call: OwnCall, join: &Envelope<Join>) {
         if self.registry.down {
             self.acted(FaultKind::BootstrapDown);
             return;
@@ -569,16 +569,16 @@ impl World {
         }
     }
 
-    pub(super) fn joined(&mut self, life: Life, call: OwnCall, result: Result<Introduction, CallError>) {
-        if !self.lives(life) || self.hosts[life.0].calls.remove(&call).is_none() {
+    pub(super) fn joined(&mut self, generation: Generation, call: OwnCall, result: Result<Introduction, CallError>) {
+        if !self.lives(generation) || self.hosts[generation.0].calls.remove(&call).is_none() {
             return;
         }
         if self.transcript.is_on() {
             let text =
                 result.as_ref().map_or_else(|error| format!("{error:?}"), |introduction| self.transcript.members(&introduction.members));
-            self.note(Some(life.0), format_args!("<- bootstrap  [{text}]"));
+            self.note(Some(generation.0), format_args!("<- bootstrap  [{text}]"));
         }
         self.report.joins.answered += u64::from(result.is_ok());
-        self.input(life.0, Input::Joined(call, result));
+        self.input(generation.0, Input::Joined(call, result));
     }
 }

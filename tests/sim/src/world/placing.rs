@@ -164,7 +164,7 @@ impl World {
         hashes.iter().for_each(|hash| self.look_at(number, *hash));
         hashes.retain(|hash| self.hosts[number].disk.bytes(*hash).is_some());
         let at = self.now + self.fsync(number);
-        self.at(at, Event::Input(self.hosts[number].this_life(), Box::new(Input::Inspected(call, hashes))));
+        self.at(at, Event::Input(self.hosts[number].this_generation(), Box::new(Input::Inspected(call, hashes))));
     }
 
     /// Notes a host's question. The hostile guest sets one copy, and takes the space of all others away.

@@ -354,8 +354,8 @@ impl World {
         self.acted(FaultKind::Leave);
         let call = self.client_call();
         self.input(host, Input::Command(call, Command::Leave));
-        let life = self.hosts[host].this_life();
-        self.at(self.now + SECOND / 2, Event::Stop(life));
+        let generation = self.hosts[host].this_generation();
+        self.at(self.now + SECOND / 2, Event::Stop(generation));
         let at = self.now + self.rng.random_range(SECOND..15 * SECOND);
         self.at(at, Event::Start(host));
     }
@@ -388,8 +388,8 @@ impl World {
     fn resume(&mut self, host: usize) {
         if self.hosts[host].paused_until > self.now {
             self.hosts[host].paused_until = self.now;
-            let life = self.hosts[host].this_life();
-            self.at(self.now, Event::Wake(life));
+            let generation = self.hosts[host].this_generation();
+            self.at(self.now, Event::Wake(generation));
         }
     }
 

@@ -7,7 +7,7 @@ use gossip_cdn_protocol::{ContentHash, Input, NodeId};
 use rand::RngExt;
 
 use super::host::Landing;
-use super::{Arrived, Event, FETCH_TIMEOUT, Life, World};
+use super::{Arrived, Event, FETCH_TIMEOUT, Generation, World};
 use crate::disk::Bytes;
 use crate::faults::FaultKind;
 use crate::network::{Half, Parcel};
@@ -27,7 +27,7 @@ impl World {
             let twice = host.landings.values().any(|landing| landing.results.iter().any(|(hash, _)| *hash == wanted.hash));
             self.checker.require(!twice, || format!("n{number} fetches {} twice at once", wanted.hash));
         }
-        let life = host.this_life();
+        let generation = host.this_generation();
         let silence = fetch.wants.iter().map(|missing| (missing.hash, Arrived::Unreachable)).collect();
         let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchError::Unreachable))).collect();
         host.fetches.insert(fetch.transfer);
@@ -36,12 +36,12 @@ impl World {
         let landing = Landing { from: fetch.from.id, lane, in_flight: lane.in_flight(size), open: 0, cache: fetch.cache.clone(), results };
         host.landings.insert(fetch.transfer, landing);
         self.check_in_flight(number, &fetch, lane);
-        self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: life, transfer: fetch.transfer, results: silence });
+        self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: generation, transfer: fetch.transfer, results: silence });
         let Some(to) = to else { return };
         if let Some(at) =
             self.network.carry(Parcel { from: number, to, half: Half::Request, bytes: 0 }, self.now, &mut self.rng, &mut self.tally)
         {
-            self.at(at, Event::Serve { from: to, to: life, fetch });
+            self.at(at, Event::Serve { from: to, to: generation, fetch });
         }
     }
 
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// A holder reads the payloads that it was asked for.
-    pub(super) fn serve(&mut self, from: usize, to: Life, fetch: &Fetch) {
+    pub(super) fn serve(&mut self, from: usize, to: Generation, fetch: &Fetch) {
         if self.hosts[from].core.is_none() {
             return;
         }
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    pub(super) fn arrive(&mut self, to: Life, transfer: TransferId, results: Vec<(ContentHash, Arrived)>) {
+    pub(super) fn arrive(&mut self, to: Generation, transfer: TransferId, results: Vec<(ContentHash, Arrived)>) {
         if !self.lives(to) || !self.hosts[to.0].fetches.remove(&transfer) {
             return;
         }
