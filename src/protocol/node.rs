@@ -1,13 +1,13 @@
 //! One node: all state machines behind one function.
 //!
 //! [`Node::handle`] passes an input to the state machine that it concerns, and then does what has become due: the
-//! calls, transfers, rumors and receipts that follow. See the crate documentation for the contract.
+//! calls, transfers, rumors and acks that follow. See the crate documentation for the contract.
 //!
 //! These rules say what may leave the node before the disk has it:
 //!
 //! 1. This node's own versions leave (as rumors, in reconciliation, as replies) only after [`Input::Persisted`].
 //! 2. Its incarnation in envelopes and lists is the persisted one.
-//! 3. Receipts are sent only for persisted records and held payloads.
+//! 3. Acks are sent only for persisted records and held payloads.
 //! 4. Data of other nodes may be passed on at once.
 //! 5. Its ordered messages are sent while the disk writes them. If the node forgets them in a crash, it does not use
 //!    their names again. Conditional writes wait for the disk.
@@ -57,7 +57,7 @@ use crate::model::stamp::HybridClock;
 use crate::model::time::{Instant, Now};
 use crate::node::history::Telling;
 use crate::placement::Placement;
-use crate::placement::receipts::{Copies, Owed};
+use crate::placement::acks::{Copies, Owed};
 use crate::placement::transfer::Transfers;
 use crate::store::Store;
 use crate::sync::reconciliation::{Reconciliation, ReconciliationStep, Served};
@@ -136,7 +136,7 @@ enum Purpose {
     Members(NodeId, bool),
     Rumors(NodeId),
     Show(NodeId),
-    Receipts(NodeId),
+    Acks(NodeId),
     Grants(NodeId),
     Holds(NodeId, ClientCall),
     Placement(NodeId, crate::placement::Asked),
@@ -236,8 +236,8 @@ pub struct Node<S> {
     /// Calls that were held back instead of made.
     held_back: Vec<OwnCall>,
     after: BTreeMap<PersistId, After>,
-    /// Records whose receipts may have become due.
-    unsettled: BTreeSet<RecordKey>,
+    /// Records whose acks may have become due.
+    acks_due: BTreeSet<RecordKey>,
     exchanged: BTreeSet<NodeId>,
     counters: Counters,
     misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
@@ -323,7 +323,7 @@ impl<S: Store> Node<S> {
             calls: BTreeMap::new(),
             held_back: vec![],
             after: BTreeMap::new(),
-            unsettled: BTreeSet::new(),
+            acks_due: BTreeSet::new(),
             exchanged: BTreeSet::new(),
             counters: Counters::default(),
             misbehaviour: BTreeMap::new(),
@@ -470,7 +470,7 @@ impl<S: Store> Node<S> {
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
         out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
         self.with_placement(now, out, |placement, cx| placement.on_persisted(cx, persist_id, &after.keys))?;
-        self.unsettled.extend(after.keys);
+        self.acks_due.extend(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
             if let Some(credentials) = &self.credentials {
@@ -513,7 +513,7 @@ impl<S: Store> Node<S> {
             out.push(Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone())))));
         }
         self.cas.abandon(out);
-        self.let_go(out);
+        self.end_waits(out);
         for (call, search) in std::mem::take(&mut self.searches) {
             out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
         }
@@ -523,18 +523,18 @@ impl<S: Store> Node<S> {
 
     /// Stops all fetches, probes and pushes. Clients that wait for copies get the number reached; clients that wait for
     /// a payload learn that there is no holder.
-    fn let_go(&mut self, out: &mut Outbox) {
+    fn end_waits(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
         self.cas.stop(out);
         self.end_showings(Instant(u64::MAX), out);
         self.placement.stop(out);
-        self.settle_copies(Instant(u64::MAX), out);
+        self.end_copy_waits(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
         tell_no_holder(self.transfers.drop_all(), out);
     }
 
     /// Tells the clients whose timeout for copies has passed how many copies there are.
-    fn settle_copies(&mut self, now: Instant, out: &mut Outbox) {
+    fn end_copy_waits(&mut self, now: Instant, out: &mut Outbox) {
         for (call, written) in self.copies.on_deadline(now) {
             out.push(Output::Reply(call, Reply::Write(Ok(written))));
         }

@@ -8,13 +8,13 @@
 //! 2. The first keeper belongs to the founder. Further ones come from other zones and other guests, while there are any.
 //! 3. A node without room for a payload is its keeper only if it keeps it already.
 
-mod agenda;
+pub mod acks;
 mod handoff;
 mod offers;
 pub mod parts;
 mod quota;
-pub mod receipts;
 mod repair;
+mod repair_queue;
 mod replica_count;
 mod second_copy;
 pub mod transfer;
@@ -24,9 +24,9 @@ use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
 
-use self::agenda::Agenda;
-use self::handoff::LettingGo;
-use self::replica_count::Census;
+use self::handoff::Handoff;
+use self::repair_queue::RepairQueue;
+use self::replica_count::ReplicaCount;
 use self::second_copy::SecondCopies;
 use self::transfer::Transfers;
 use crate::io::{Outbox, Output, Persist, Reply};
@@ -38,12 +38,12 @@ use crate::model::item::RecordKey;
 use crate::model::keeping::KeepingChange;
 use crate::model::layout::{Layout, LayoutError, NetworkSettings, PlacementConfig, PlacementStatus};
 use crate::model::owner::OwnerId;
-use crate::model::rendezvous::{Ranking, Site};
+use crate::model::rendezvous::{Candidate, Ranking};
 use crate::model::time::{Instant, Now};
 use crate::model::version::VersionId;
 use crate::store::{Missing, Store};
 use crate::sync::records::Records;
-use crate::wire::{Answer, Receipt, Request};
+use crate::wire::{Ack, Answer, Request};
 
 /// So many nodes behind the keepers are likely holders too: they were keepers before others joined.
 const FORMER: usize = 2;
@@ -64,11 +64,11 @@ pub(crate) struct Context<'a, S> {
 pub(crate) enum Effect {
     /// Call that peer, and report the result with [`Placement::on_answer`].
     Call(Target, Request, NodeId, Asked),
-    /// Make this durable, and report it with [`Placement::on_persisted`]. Receipts may then be due for that record.
+    /// Make this durable, and report it with [`Placement::on_persisted`]. Acks may then be due for that record.
     Persist(Persist, Option<RecordKey>),
     Answer(PeerCall, Answer),
-    /// Push that record to a peer, and ask for that receipt.
-    Push(NodeId, RecordKey, Receipt),
+    /// Push that record to a peer, and ask for that ack.
+    Push(NodeId, RecordKey, Ack),
     /// Add to the debt of a peer's owner: see [`crate::membership::allowance`].
     Charge(NodeId, Duration),
     Output(Output),
@@ -78,10 +78,10 @@ pub(crate) enum Effect {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Asked {
     Layout,
-    /// For that client, or for a review.
-    Census(Option<ClientCall>),
+    /// For that client, or for a repair round.
+    ReplicaCount(Option<ClientCall>),
     /// The question with that number.
-    Leaving(u64),
+    Handoff(u64),
 }
 
 /// What to do when a persist is on disk.
@@ -89,10 +89,10 @@ pub(crate) enum Asked {
 struct Pending {
     /// The client that changed the layout.
     arranged: Option<ClientCall>,
-    /// The persist lets go of copies, so their marks end with it.
+    /// The persist hands off copies, so their marks end with it.
     unmarks: bool,
-    /// The payloads whose keeping it changes. A review meanwhile has seen their old state, so they get another.
-    reviewed: Vec<ContentHash>,
+    /// The payloads whose keeping it changes. A repair round meanwhile has seen their old state, so they get another.
+    changed: Vec<ContentHash>,
 }
 
 impl<S> Context<'_, S> {
@@ -115,13 +115,13 @@ impl<S> Context<'_, S> {
 impl Asked {
     /// Whether the answer is of the kind that this call expects.
     pub(crate) fn expects(self, answer: &Answer) -> bool {
-        matches!((self, answer), (Self::Layout, Answer::Layout(_)) | (Self::Census(_) | Self::Leaving(_), Answer::Keeps(_)))
+        matches!((self, answer), (Self::Layout, Answer::Layout(_)) | (Self::ReplicaCount(_) | Self::Handoff(_), Answer::Keeps(_)))
     }
 
     /// Whether a timeout says that the peer may be down. A layout spreads news about members, so its failures would feed
     /// on each other, and a keeper may still be reading a large payload.
     pub(crate) fn detects_failures(self) -> bool {
-        matches!(self, Self::Census(_))
+        matches!(self, Self::ReplicaCount(_))
     }
 }
 
@@ -134,26 +134,26 @@ pub(crate) struct Placement {
     fingerprint: Option<u32>,
     /// How many nodes keep a payload; `None` if this node keeps everything.
     copies: Option<usize>,
-    sites: Vec<Site>,
-    /// The fingerprint of the members from which the sites were derived.
+    candidates: Vec<Candidate>,
+    /// The fingerprint of the members from which the candidates were derived.
     members: Option<u64>,
-    /// The guests that were overdrawn at the last survey. A sweep follows each change.
+    /// The guests that were overdrawn at the last capacity check. A sweep follows each change.
     overdrawn: BTreeSet<OwnerId>,
-    /// Since when this node has missed each site that is not live.
+    /// Since when this node has missed each candidate that is not live.
     absent: BTreeMap<NodeId, Instant>,
     /// This node has no room for a payload that lacks copies. Its next offer makes the others look.
     needs_relief: bool,
-    agenda: Agenda,
-    /// One for each client that waits, and under `None` that of the review under way.
-    censuses: BTreeMap<Option<ClientCall>, Census>,
-    letting_go: LettingGo,
+    repair_queue: RepairQueue,
+    /// One for each client that waits, and under `None` that of the repair round under way.
+    counts: BTreeMap<Option<ClientCall>, ReplicaCount>,
+    handoff: Handoff,
     second_copies: SecondCopies,
     /// Its persists that are not on disk yet.
     persists: BTreeMap<PersistId, Pending>,
-    next_survey: Instant,
-    next_review: Instant,
+    next_capacity_check: Instant,
+    next_round: Instant,
     /// When the repair rate allows the next fetch.
-    next_repair: Instant,
+    next_fetch: Instant,
 }
 
 impl Placement {
@@ -161,14 +161,14 @@ impl Placement {
         Self { config, fingerprint: layout.fingerprint(), layout, ..Self::default() }
     }
 
-    /// When the next review may begin. One review runs at a time, with the letting go that follows from it.
-    fn review_due(&self) -> Option<Instant> {
-        let is_free = !self.censuses.contains_key(&None) && !self.letting_go.is_under_way();
-        self.agenda.deadline().filter(|_| is_free).map(|at| at.max(self.next_review))
+    /// When the next repair round may begin. One repair round runs at a time, with the handoff that follows from it.
+    fn repair_due(&self) -> Option<Instant> {
+        let is_free = !self.counts.contains_key(&None) && !self.handoff.is_under_way();
+        self.repair_queue.deadline().filter(|_| is_free).map(|at| at.max(self.next_round))
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.review_due().or(self.letting_go.deadline()).into_iter().chain(self.second_copies.deadline()).min()
+        self.repair_due().or(self.handoff.deadline()).into_iter().chain(self.second_copies.deadline()).min()
     }
 
     /// How many nodes keep a payload; `None` if this node keeps everything.
@@ -192,30 +192,30 @@ impl Placement {
 
     /// How far placement is.
     pub(crate) fn status(&self) -> PlacementStatus {
-        let Placement { agenda, sites, .. } = self;
-        let (open, short) = agenda.counts();
-        PlacementStatus { settings: self.settings(), sites: sites.clone(), short, open, is_sweeping: agenda.is_sweeping() }
+        let Placement { repair_queue, candidates, .. } = self;
+        let (open, short) = repair_queue.counts();
+        PlacementStatus { settings: self.settings(), candidates: candidates.clone(), short, open, is_sweeping: repair_queue.is_sweeping() }
     }
 
     /// The other live nodes at which placement may have put a payload, the likeliest first; `None` if this node is to
     /// keep everything.
     pub(crate) fn likely_holders(&self, members: &Membership, hash: ContentHash, size: u64) -> Option<Vec<NodeId>> {
-        let (copies, ranking) = (self.copies?, Ranking::new(hash, &self.sites));
-        let mut holders = ranking.candidates(copies, size);
-        let former = ranking.keepers(FORMER, |site| !holders.contains(&site.id));
-        holders.extend(self.sites.iter().filter(|site| !site.offer.gives()).map(|site| site.id).chain(former));
+        let (copies, ranking) = (self.copies?, Ranking::new(hash, &self.candidates));
+        let mut holders = ranking.possible_keepers(copies, size);
+        let former = ranking.keepers(FORMER, |candidate| !holders.contains(&candidate.id));
+        holders.extend(self.candidates.iter().filter(|candidate| !candidate.offer.gives()).map(|candidate| candidate.id).chain(former));
         holders.retain(|id| members.is_live(*id));
         Some(holders)
     }
 
-    /// Whether this node has to keep a payload that no full node keeps already. If one does, a review ends the
+    /// Whether this node has to keep a payload that no full node keeps already. If one does, a repair round ends the
     /// extra copy.
     pub(crate) fn is_keeper(&self, me: NodeId, hash: ContentHash, size: u64) -> bool {
-        let is_able = |site: &Site| site.offer.fits(size);
-        self.copies.is_none_or(|copies| Ranking::new(hash, &self.sites).keepers(copies, is_able).contains(&me))
+        let is_able = |candidate: &Candidate| candidate.offer.fits(size);
+        self.copies.is_none_or(|copies| Ranking::new(hash, &self.candidates).keepers(copies, is_able).contains(&me))
     }
 
-    /// The peers to ask for receipts of a version: its keepers, if only the nodes that answer count. `None` if any peer
+    /// The peers to ask for acks of a version: its keepers, if only the nodes that answer count. `None` if any peer
     /// will do.
     pub(crate) fn receivers(
         &self,
@@ -226,12 +226,13 @@ impl Placement {
     ) -> Result<Option<Vec<NodeId>>, StoreError> {
         let Some(copies) = self.copies else { return Ok(None) };
         let Some(Missing { hash, size, .. }) = payload_of(records, key, version)? else { return Ok(None) };
-        let is_able = |site: &Site| site.id == members.me().id || site.offer.fits(size) && members.is_probed(site.id);
-        Ok(Some(Ranking::new(hash, &self.sites).keepers(copies, is_able).into_iter().filter(|id| *id != members.me().id).collect()))
+        let is_able =
+            |candidate: &Candidate| candidate.id == members.me().id || candidate.offer.fits(size) && members.is_probed(candidate.id);
+        Ok(Some(Ranking::new(hash, &self.candidates).keepers(copies, is_able).into_iter().filter(|id| *id != members.me().id).collect()))
     }
 
-    /// A peer wants a receipt. This node keeps the payload even if it is no keeper, until the keepers have it.
-    pub(crate) fn keep_for_receipt(
+    /// A peer wants an ack. This node keeps the payload even if it is no keeper, until the keepers have it.
+    pub(crate) fn keep_for_ack(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         from: NodeId,
@@ -250,7 +251,7 @@ impl Placement {
             Some(copy) if copy.is_kept => {}
             Some(_) => {
                 let (persist_id, keeping) = (PersistId(cx.ids.next()), vec![(missing.hash, KeepingChange::Keep)]);
-                self.persists.insert(persist_id, Pending { reviewed: vec![missing.hash], ..Pending::default() });
+                self.persists.insert(persist_id, Pending { changed: vec![missing.hash], ..Pending::default() });
                 cx.effects.push(Effect::Persist(Persist { id: persist_id, keeping, ..Persist::default() }, Some(key)));
             }
         }
@@ -261,13 +262,13 @@ impl Placement {
     pub(crate) fn on_fetched(&mut self, now: Instant, records: &Records<impl Store>, hash: ContentHash) {
         // The settings may have changed while a payload came as cache.
         if self.copies.is_some() || self.fingerprint.is_some() && records.keeps(hash) == Ok(false) {
-            self.agenda.note(hash, now);
+            self.repair_queue.note(hash, now);
         }
     }
 
-    /// No node could provide a payload. A review wants it again if this node still has to keep it.
+    /// No node could provide a payload. A repair round wants it again if this node still has to keep it.
     pub(crate) fn on_no_holder(&mut self, now: Instant, hash: ContentHash) {
-        self.agenda.include(hash, now);
+        self.repair_queue.include(hash, now);
     }
 
     /// A call has ended; `answer` is `None` if it failed.
@@ -279,18 +280,18 @@ impl Placement {
         };
         match asked {
             Asked::Layout => {}
-            Asked::Census(client) => self.on_counted(peer, client, keeps),
-            Asked::Leaving(number) => self.letting_go.on_answer(peer, number, keeps.unwrap_or_default()),
+            Asked::ReplicaCount(client) => self.on_counted(peer, client, keeps),
+            Asked::Handoff(number) => self.handoff.on_answer(peer, number, keeps.unwrap_or_default()),
         }
     }
 
     fn persist(&mut self, cx: &mut Context<'_, impl Store>, persist: Persist, pending: Pending) {
         let persist_id = PersistId(cx.ids.next());
-        self.persists.insert(persist_id, Pending { reviewed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..pending });
+        self.persists.insert(persist_id, Pending { changed: persist.keeping.iter().map(|(hash, _)| *hash).collect(), ..pending });
         cx.effects.push(Effect::Persist(Persist { id: persist_id, ..persist }, None));
     }
 
-    /// Any persist of the node is on disk. The payloads of its records, `keys`, go on the agenda.
+    /// Any persist of the node is on disk. The payloads of its records, `keys`, go in the repair queue.
     pub(crate) fn on_persisted(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -300,14 +301,14 @@ impl Placement {
         let pending = self.persists.remove(&persist_id).unwrap_or_default();
         cx.effects.extend(pending.arranged.map(|call| Effect::Output(Output::Reply(call, Reply::Layout(Ok(()))))));
         if pending.unmarks {
-            self.letting_go.unmark();
+            self.handoff.unmark();
         }
         for key in keys.iter().filter(|_| self.copies.is_some()) {
             for payload in cx.records.record(*key)?.versions().iter().filter_map(|version| version.content.payload()) {
-                self.agenda.note(payload.hash, cx.now.instant);
+                self.repair_queue.note(payload.hash, cx.now.instant);
             }
         }
-        pending.reviewed.into_iter().for_each(|hash| self.agenda.note(hash, cx.now.instant));
+        pending.changed.into_iter().for_each(|hash| self.repair_queue.note(hash, cx.now.instant));
         Ok(())
     }
 
@@ -319,12 +320,12 @@ impl Placement {
 
     /// The node stops, so clients get no count and peers no answer.
     pub(crate) fn stop(&mut self, out: &mut Outbox) {
-        out.extend(std::mem::take(&mut self.censuses).into_keys().flatten().map(|call| Output::Reply(call, Reply::Count(None))));
-        self.letting_go.refuse_all(out);
+        out.extend(std::mem::take(&mut self.counts).into_keys().flatten().map(|call| Output::Reply(call, Reply::Count(None))));
+        self.handoff.refuse_all(out);
     }
 }
 
-/// The payload that a receipt for this version stands for.
+/// The payload that an ack for this version stands for.
 fn payload_of(records: &Records<impl Store>, key: RecordKey, version: VersionId) -> Result<Option<Missing>, StoreError> {
     let record = records.record(key)?;
     let payload = record.version_or_successor(version).and_then(|version| version.content.payload());

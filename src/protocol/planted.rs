@@ -49,8 +49,8 @@ bugs! {
     LostUpdate = "core-lost-update",
     /// A version of this node's own leaves before the disk has it.
     LeavesEarly = "leaves-early",
-    /// A node sends a receipt for a version whose payload it does not have yet.
-    ReceiptWithoutPayload = "receipt-without-payload",
+    /// A node sends an ack for a version whose payload it does not have yet.
+    AckWithoutPayload = "ack-without-payload",
     /// When a record is replaced, the sketch keeps the old item.
     SketchNotUpdated = "sketch-not-updated",
     /// A node takes two sets for equal if they have the same number of items.
@@ -107,7 +107,7 @@ bugs! {
     OwnerUnchecked = "owner-unchecked",
     /// A node believes what a guest without the right to vote says of the history.
     ReaderBelieved = "reader-believed",
-    /// The receipt of each node of a guest counts.
+    /// The ack of each node of a guest counts.
     GuestCountedTwice = "guest-counted-twice",
     /// A node asks for a payload only with the sizes that it remembers.
     FirstSizeKept = "first-size-kept",

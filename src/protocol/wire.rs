@@ -39,8 +39,8 @@ pub use calls::{Answer, Kind, Request};
 pub use grants::Grants;
 pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
 pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
-pub use payloads::{Holds, HoldsAnswer, PayloadRequest, PayloadsRequest, Receipt, Receipts};
-pub use placement::{Keeps, Leaving, MAX_COUNTED};
+pub use payloads::{Ack, Acks, Holds, HoldsAnswer, PayloadRequest, PayloadsRequest};
+pub use placement::{HandoffRequest, Keeps, MAX_COUNTED};
 pub use records::{
     CellsAnswer, CellsRequest, Compared, Digest, ItemsAnswer, ItemsRequest, PartitionsAnswer, PartitionsRequest, RecordsAnswer,
     RecordsRequest, SketchesAnswer, SketchesRequest,
@@ -74,8 +74,8 @@ pub const MAX_FRESH_MEMBERS: usize = 256;
 pub const SMALL_CALL: Duration = Duration::from_secs(3);
 /// Timeout of a call that carries records, items or members. A guess: the largest body at 140 kB/s.
 pub const BULK_CALL: Duration = Duration::from_secs(30);
-/// Most receipts in one message.
-pub const MAX_RECEIPTS: usize = 1024;
+/// Most acks in one message.
+pub const MAX_ACKS: usize = 1024;
 
 /// Every message, with its sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,9 +154,9 @@ pub struct Rumors {
     /// The records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<RecordEntry>,
-    /// Versions for which the sender wants a receipt.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub receipts: Vec<Receipt>,
+    /// Versions for which the sender wants an ack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", rename = "receipts")]
+    pub acks: Vec<Ack>,
     /// Members that are new, moved, came back, died, left or were forgotten.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<Member>,
@@ -239,7 +239,7 @@ impl Rules for Show {
 
 impl Rules for Rumors {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
-        at_most(self.receipts.len(), MAX_RECEIPTS)?;
+        at_most(self.acks.len(), MAX_ACKS)?;
         members::validate_members(&self.members, MAX_FRESH_MEMBERS, horizon)?;
         at_most(self.suspicions.len(), MAX_FRESH_MEMBERS)?;
         horizon.counts(self.suspicions.iter().map(|suspicion| suspicion.incarnation))?;

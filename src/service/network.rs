@@ -3,7 +3,7 @@
 use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::model::rendezvous::{Site, suffice};
+use gossip_cdn_protocol::model::rendezvous::{Candidate, suffice};
 use gossip_cdn_protocol::{Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;
@@ -53,8 +53,9 @@ impl Service {
 }
 
 fn shown(node: &Node<Store>) -> PlacementResponse {
-    let (PlacementStatus { settings, sites, short, open, is_sweeping }, store) = (node.placement(), node.records().store());
-    let others = || sites.iter().filter(|site| site.id != node.id() && site.offer.gives()).map(|site| site.owner);
+    let (PlacementStatus { settings, candidates, short, open, is_sweeping }, store) = (node.placement(), node.records().store());
+    let others =
+        || candidates.iter().filter(|candidate| candidate.id != node.id() && candidate.offer.gives()).map(|candidate| candidate.owner);
     let usage = store.usage();
     PlacementResponse {
         copies: settings.copies.to_string(),
@@ -66,7 +67,7 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
         short,
         open,
         sweeping: is_sweeping,
-        draining: sites.iter().any(|site| site.id == node.id() && !site.offer.gives()),
+        draining: candidates.iter().any(|candidate| candidate.id == node.id() && !candidate.offer.gives()),
         copies_elsewhere: (1..=u8::MAX.into()).take_while(|copies| suffice(others(), *copies)).count(),
         object_store: usage.remote.map(|remote_tier| ObjectStoreResponse {
             bytes: remote_tier.bytes,
@@ -75,20 +76,20 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
             undeleted: remote_tier.doomed,
             failing: store.remote_error().is_some(),
         }),
-        nodes: sites.iter().filter_map(|site| site_shown(node, site)).collect(),
+        nodes: candidates.iter().filter_map(|candidate| site_shown(node, candidate)).collect(),
     }
 }
 
-fn site_shown(node: &Node<Store>, site: &Site) -> Option<CapacityResponse> {
-    let member = node.membership().member(site.id)?;
+fn site_shown(node: &Node<Store>, candidate: &Candidate) -> Option<CapacityResponse> {
+    let member = node.membership().member(candidate.id)?;
     Some(CapacityResponse {
-        id: site.id.to_string(),
+        id: candidate.id.to_string(),
         address: member.address.clone(),
         owner: member.owner_name().map(str::to_owned),
-        owner_uses: node.contribution(site.owner, 0).map(|contribution| contribution.uses),
-        zone: site.offer.zone.clone(),
-        live: site.is_live,
-        space: if site.offer.gives() { site.offer.space } else { 0 },
-        room: site.offer.room,
+        owner_uses: node.contribution(candidate.owner, 0).map(|contribution| contribution.uses),
+        zone: candidate.offer.zone.clone(),
+        live: candidate.is_live,
+        space: if candidate.offer.gives() { candidate.offer.space } else { 0 },
+        room: candidate.offer.room,
     })
 }

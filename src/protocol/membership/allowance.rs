@@ -27,7 +27,7 @@ pub(crate) const REFUSED: Duration = Duration::from_secs(2);
 
 /// The price of answering a request.
 pub(crate) fn of_request(request: &Request) -> Duration {
-    let scans = [Kind::Keeps, Kind::Leaving, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
+    let scans = [Kind::Keeps, Kind::Handoff, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
         || matches!(request, Request::History(call) if matches!(call.ask, Ask::UpdateMe(_)));
     if scans { Duration::from_millis(20) } else { Duration::from_micros(200) }
 }

@@ -45,7 +45,7 @@ impl Membership {
         self.trusts(id) || self.member(id).is_some_and(|member| member.may_vote() && !member.is_expelled())
     }
 
-    /// The name under which a node takes places and gives receipts. A trusted node has its own. All nodes of another
+    /// The name under which a node takes places and gives acks. A trusted node has its own. All nodes of another
     /// owner share one, which is no node's id, so that more nodes buy a guest nothing.
     pub(crate) fn account(&self, id: NodeId) -> NodeId {
         if self.trusts(id) { id } else { self.member(id).map_or(id, |member| NodeId(Uuid::from_u128(member.owner().0.into()))) }

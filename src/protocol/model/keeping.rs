@@ -4,7 +4,7 @@
 //!
 //! 1. It may remove cache at any time, unless a write pins it. It removes a kept copy only if nothing claims it.
 //! 2. An upload is kept. So is every copy from the commit on in which a new version or a conditional write names it.
-//! 3. Only [`KeepingChange::LetGo`] makes a kept copy cache.
+//! 3. Only [`KeepingChange::HandOff`] makes a kept copy cache.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub enum KeepingChange {
     Keep,
     /// The copy becomes cache, unless a write pins it, an undecided conditional write names it, or its names are no
     /// longer these.
-    LetGo(Names),
+    HandOff(Names),
     /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of the versions that
     /// it covers go.
     Waive,

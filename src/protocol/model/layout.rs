@@ -11,7 +11,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::model::ids::{NameError, NodeId, text_serde};
-use crate::model::rendezvous::Site;
+use crate::model::rendezvous::Candidate;
 
 /// Longest name of a zone, in bytes.
 pub const MAX_ZONE: usize = 32;
@@ -21,7 +21,7 @@ pub const MAX_ZONE: usize = 32;
 pub enum CopyCount {
     /// So many.
     Of(NonZeroU8),
-    /// Every node. No node ever lets go of a copy.
+    /// Every node. No node ever hands off a copy.
     #[default]
     All,
 }
@@ -160,10 +160,10 @@ pub struct PlacementStatus {
     /// The settings of the network.
     pub settings: NetworkSettings,
     /// The nodes that have made an offer and are not away for too long.
-    pub sites: Vec<Site>,
-    /// Payloads that concern this node and have too few copies on live nodes, as far as its agenda lists them.
+    pub candidates: Vec<Candidate>,
+    /// Payloads that concern this node and have too few copies on live nodes, as far as the repair queue lists them.
     pub short: usize,
-    /// Payloads on its agenda: it will fetch them, let go of them or count them again.
+    /// Payloads in the repair queue: it will fetch them, hand them off or count them again.
     pub open: usize,
     /// Whether it is going through all payloads, or is about to.
     pub is_sweeping: bool,

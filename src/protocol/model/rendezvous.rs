@@ -8,7 +8,7 @@ use crate::model::owner::OwnerId;
 
 /// A node that may keep payloads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Site {
+pub struct Candidate {
     /// The node.
     pub id: NodeId,
     /// Its owner.
@@ -19,7 +19,7 @@ pub struct Site {
     pub offer: Offer,
 }
 
-impl Site {
+impl Candidate {
     /// The least distance to a payload comes first. It is exponentially distributed, with the space as its rate.
     fn distance(&self, hash: ContentHash) -> f64 {
         let drawn = blake3::keyed_hash(&hash.0, self.id.0.as_bytes());
@@ -36,40 +36,44 @@ impl Site {
     }
 }
 
-/// The sites that give space, in the order in which they keep one payload.
+/// The candidates that give space, in the order in which they keep one payload.
 #[derive(Debug)]
-pub struct Ranking<'sites>(Vec<&'sites Site>);
+pub struct Ranking<'candidates>(Vec<&'candidates Candidate>);
 
-impl<'sites> Ranking<'sites> {
-    /// Ranks the sites for a payload.
-    pub fn new(hash: ContentHash, sites: &'sites [Site]) -> Self {
-        let mut ranked: Vec<_> = sites.iter().filter(|site| site.offer.gives()).map(|site| (site.distance(hash), site)).collect();
+impl<'candidates> Ranking<'candidates> {
+    /// Ranks the candidates for a payload.
+    pub fn new(hash: ContentHash, candidates: &'candidates [Candidate]) -> Self {
+        let mut ranked: Vec<_> =
+            candidates.iter().filter(|candidate| candidate.offer.gives()).map(|candidate| (candidate.distance(hash), candidate)).collect();
         ranked.sort_by(|one, other| one.0.total_cmp(&other.0));
-        Self(ranked.into_iter().map(|(_, site)| site).collect())
+        Self(ranked.into_iter().map(|(_, candidate)| candidate).collect())
     }
 
-    /// At most `copies` keepers among the sites that are able to keep the payload.
-    pub fn keepers(&self, copies: usize, is_able: impl Fn(&Site) -> bool) -> Vec<NodeId> {
-        let able = || self.0.iter().copied().filter(|site| is_able(site));
-        let mut chosen = Vec::from_iter(able().find(|site| site.owner == OwnerId::FOUNDER));
-        let clashes: [fn(&Site, &Site) -> bool; 3] =
-            [|one, other| one.shares_guest(other) || one.shares_zone(other), Site::shares_guest, |_, _| false];
+    /// At most `copies` keepers among the candidates that are able to keep the payload.
+    pub fn keepers(&self, copies: usize, is_able: impl Fn(&Candidate) -> bool) -> Vec<NodeId> {
+        let able = || self.0.iter().copied().filter(|candidate| is_able(candidate));
+        let mut chosen = Vec::from_iter(able().find(|candidate| candidate.owner == OwnerId::FOUNDER));
+        let clashes: [fn(&Candidate, &Candidate) -> bool; 3] =
+            [|one, other| one.shares_guest(other) || one.shares_zone(other), Candidate::shares_guest, |_, _| false];
         for clash in clashes {
-            for site in able() {
-                if chosen.len() < copies && !chosen.iter().any(|other| other.id == site.id || clash(site, other)) {
-                    chosen.push(site);
+            for candidate in able() {
+                if chosen.len() < copies && !chosen.iter().any(|other| other.id == candidate.id || clash(candidate, other)) {
+                    chosen.push(candidate);
                 }
             }
         }
-        chosen.into_iter().map(|site| site.id).collect()
+        chosen.into_iter().map(|candidate| candidate.id).collect()
     }
 
     /// The nodes that may be keepers of a payload of that size, depending on what the full ones keep already.
-    pub fn candidates(&self, copies: usize, size: u64) -> Vec<NodeId> {
-        let (first, roomy) = (self.keepers(copies, |_| true), self.keepers(copies, |site| site.offer.fits(size)));
-        let last = self.0.iter().rposition(|site| roomy.contains(&site.id)).filter(|_| roomy.len() == copies).unwrap_or(usize::MAX);
-        let may_keep = |rank, site: &Site| first.contains(&site.id) || roomy.contains(&site.id) || rank < last && !site.offer.fits(size);
-        self.0.iter().enumerate().filter(|(rank, site)| may_keep(*rank, site)).map(|(_, site)| site.id).collect()
+    pub fn possible_keepers(&self, copies: usize, size: u64) -> Vec<NodeId> {
+        let (first, roomy) = (self.keepers(copies, |_| true), self.keepers(copies, |candidate| candidate.offer.fits(size)));
+        let last =
+            self.0.iter().rposition(|candidate| roomy.contains(&candidate.id)).filter(|_| roomy.len() == copies).unwrap_or(usize::MAX);
+        let may_keep = |rank, candidate: &Candidate| {
+            first.contains(&candidate.id) || roomy.contains(&candidate.id) || rank < last && !candidate.offer.fits(size)
+        };
+        self.0.iter().enumerate().filter(|(rank, candidate)| may_keep(*rank, candidate)).map(|(_, candidate)| candidate.id).collect()
     }
 }
 
@@ -84,23 +88,23 @@ pub fn suffice(owners: impl IntoIterator<Item = OwnerId>, copies: usize) -> bool
 mod tests {
     use super::*;
 
-    fn sites(spaces: &[u64]) -> Vec<Site> {
-        let site = |(n, &space)| {
+    fn candidates(spaces: &[u64]) -> Vec<Candidate> {
+        let candidate = |(n, &space)| {
             let offer = Offer { space, room: space, ..Offer::default() };
-            Site { id: NodeId(uuid::Uuid::from_u128(n)), owner: OwnerId::FOUNDER, is_live: true, offer }
+            Candidate { id: NodeId(uuid::Uuid::from_u128(n)), owner: OwnerId::FOUNDER, is_live: true, offer }
         };
-        (0..).zip(spaces).map(site).collect()
+        (0..).zip(spaces).map(candidate).collect()
     }
 
     /// The keepers of 2,000 payloads, by their numbers.
-    fn placed(sites: &[Site], copies: usize) -> Vec<Vec<u128>> {
-        let keepers = |n: u32| Ranking::new(ContentHash::of(&n.to_be_bytes()), sites).keepers(copies, |_| true);
+    fn placed(candidates: &[Candidate], copies: usize) -> Vec<Vec<u128>> {
+        let keepers = |n: u32| Ranking::new(ContentHash::of(&n.to_be_bytes()), candidates).keepers(copies, |_| true);
         (0..2000).map(|n| keepers(n).iter().map(|id| id.0.as_u128()).collect()).collect()
     }
 
     #[test]
     fn only_a_newcomer_gets_copies_and_it_gets_its_share() {
-        let (before, after) = (placed(&sites(&[9; 10]), 3), placed(&sites(&[9; 11]), 3));
+        let (before, after) = (placed(&candidates(&[9; 10]), 3), placed(&candidates(&[9; 11]), 3));
         let moved: Vec<_> = before.iter().zip(&after).flat_map(|(old, new)| new.iter().filter(|node| !old.contains(node))).collect();
         assert!(moved.iter().all(|node| **node == 10));
         assert!((490..600).contains(&moved.len()), "{} of 6000", moved.len());
@@ -108,24 +112,24 @@ mod tests {
 
     #[test]
     fn shares_follow_the_space() {
-        let placed = placed(&sites(&[3, 1, 0]), 1).concat();
+        let placed = placed(&candidates(&[3, 1, 0]), 1).concat();
         assert!((1420..1580).contains(&placed.iter().filter(|node| **node == 0).count()));
         assert!(!placed.contains(&2));
     }
 
     #[test]
     fn every_zone_gets_a_copy_before_one_gets_two() {
-        let mut sites = sites(&[100, 100, 100, 1]);
-        sites.iter_mut().zip(["a", "a", "a", "b"]).for_each(|(site, zone)| site.offer.zone = Some(zone.into()));
-        assert!(placed(&sites, 3).iter().all(|keepers| keepers.len() == 3 && keepers.contains(&3)));
+        let mut candidates = candidates(&[100, 100, 100, 1]);
+        candidates.iter_mut().zip(["a", "a", "a", "b"]).for_each(|(candidate, zone)| candidate.offer.zone = Some(zone.into()));
+        assert!(placed(&candidates, 3).iter().all(|keepers| keepers.len() == 3 && keepers.contains(&3)));
     }
 
     #[test]
     fn a_guest_gets_one_copy_however_much_it_offers_and_never_the_only_one() {
-        let mut sites = sites(&[1, 1, u64::MAX, u64::MAX]);
-        sites[2..].iter_mut().for_each(|site| site.owner = OwnerId(7));
-        assert!(placed(&sites, 3).iter().all(|keepers| keepers.contains(&0) && keepers.contains(&1)));
-        assert!(placed(&sites, 1).concat().iter().all(|node| *node < 2));
+        let mut candidates = candidates(&[1, 1, u64::MAX, u64::MAX]);
+        candidates[2..].iter_mut().for_each(|candidate| candidate.owner = OwnerId(7));
+        assert!(placed(&candidates, 3).iter().all(|keepers| keepers.contains(&0) && keepers.contains(&1)));
+        assert!(placed(&candidates, 1).concat().iter().all(|node| *node < 2));
         let owners = [[0, 0, 7], [0, 7, 8], [0, 7, 7], [7, 8, 9]];
         assert_eq!(owners.map(|owners| suffice(owners.map(OwnerId), 3)), [true, true, false, false]);
     }

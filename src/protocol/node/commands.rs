@@ -37,7 +37,7 @@ impl<S: Store> Node<S> {
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
             Command::Count(_) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
-            Command::Count(payloads) => self.with_placement(now, out, |placement, cx| placement.begin_census(cx, Some(call), payloads)),
+            Command::Count(payloads) => self.with_placement(now, out, |placement, cx| placement.begin_count(cx, Some(call), payloads)),
             Command::Layout(change) => self.with_placement(now, out, |placement, cx| placement.on_layout_change(cx, call, change)),
             Command::Introduce(address) => self.on_introduce(call, address, out),
             Command::Ledger(change) => self.on_ledger_change(now, call, change, out),
@@ -125,7 +125,7 @@ impl<S: Store> Node<S> {
         self.concluding = true;
         self.expelling.iter_mut().for_each(|(.., until)| *until = now.instant);
         self.end_expelling(now, out);
-        self.settle_copies(Instant(u64::MAX), out);
+        self.end_copy_waits(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
         self.conclude_sayings(out);
         self.cas.stop(out);

@@ -536,7 +536,7 @@ impl<S: Store> Node<S> {
             self.call(target, request, Purpose::Farewell, out);
         }
         self.join_all(out);
-        self.let_go(out);
+        self.end_waits(out);
         out.push(Output::Reply(call, Reply::Left));
     }
 

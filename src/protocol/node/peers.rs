@@ -46,9 +46,9 @@ impl<S: Store> Node<S> {
                 self.on_show(now, from, call, show, out)?;
                 return Ok(None);
             }
-            Request::Leaving(_) if self.leaving => return Ok(Some(Err(BUSY))),
-            Request::Leaving(asked) => {
-                return self.with_placement(now, out, |placement, cx| placement.on_leaving(cx, from, call, asked)).map(|()| None);
+            Request::Handoff(_) if self.leaving => return Ok(Some(Err(BUSY))),
+            Request::Handoff(asked) => {
+                return self.with_placement(now, out, |placement, cx| placement.on_handoff(cx, from, call, asked)).map(|()| None);
             }
             Request::Keeps(asked) => Answer::Keeps(Placement::on_keeps(&self.records, asked)?),
             Request::Layout(theirs) => {
@@ -77,8 +77,8 @@ impl<S: Store> Node<S> {
                 self.on_rumors(now, from, rumors, out)?;
                 Answer::Taken(Taken {})
             }
-            Request::Receipts(receipts) => {
-                self.on_receipts(from, receipts, out);
+            Request::Acks(acks) => {
+                self.on_acks(from, acks, out);
                 Answer::Taken(Taken {})
             }
             Request::Grants(grants) => Answer::Grants(self.on_grants(from, grants, out)),
@@ -113,9 +113,9 @@ impl<S: Store> Node<S> {
             | Request::Members(_)
             | Request::Rumors(_)
             | Request::Show(_)
-            | Request::Receipts(_)
+            | Request::Acks(_)
             | Request::Keeps(_)
-            | Request::Leaving(_)
+            | Request::Handoff(_)
             | Request::Layout(_)
             | Request::Holds(_)
             | Request::Grants(_)
@@ -263,7 +263,7 @@ impl<S: Store> Node<S> {
             (Purpose::Rumors(peer), Answer::Taken(_)) => self.spread.on_ended(peer, true),
             (Purpose::Show(peer), Answer::Taken(_)) => self.visibility.on_ended(peer, true, out),
             (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.entries, out),
-            (Purpose::Receipts(_), Answer::Taken(_)) => {}
+            (Purpose::Acks(_), Answer::Taken(_)) => {}
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out),
             (purpose, _) => {
                 self.misbehaved(envelope.sender, Misbehaviour::Malformed, "its answer does not match the request".into(), out);
@@ -309,7 +309,7 @@ impl<S: Store> Node<S> {
             }
             Purpose::Exchange(_)
             | Purpose::Members(..)
-            | Purpose::Receipts(_)
+            | Purpose::Acks(_)
             | Purpose::Grants(_)
             | Purpose::Warning(_)
             | Purpose::Farewell => {}
@@ -334,7 +334,7 @@ impl<S: Store> Node<S> {
             Purpose::Reconcile(..)
             | Purpose::Snapshot(..)
             | Purpose::History(..)
-            | Purpose::Receipts(_)
+            | Purpose::Acks(_)
             | Purpose::Holds(..)
             | Purpose::Show(_)
             | Purpose::Grants(_)
@@ -363,7 +363,7 @@ impl Purpose {
             | Self::Placement(peer, _)
             | Self::Rumors(peer)
             | Self::Show(peer)
-            | Self::Receipts(peer)
+            | Self::Acks(peer)
             | Self::Grants(peer)
             | Self::Holds(peer, _) => Some(*peer),
             Self::Introduction(..) | Self::Farewell | Self::Join(_) => None,

@@ -19,7 +19,7 @@ use crate::placement::transfer::{Choice, MAX_WANTS};
 use crate::placement::{Context, Effect, Placement};
 use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};
-use crate::wire::{Holds, MAX_RECEIPTS, Receipt, Receipts, Request};
+use crate::wire::{Ack, Acks, Holds, MAX_ACKS, Request};
 
 /// How many members are asked whether they hold a payload.
 const MAX_ASKED: usize = 32;
@@ -72,7 +72,7 @@ impl<S: Store> Node<S> {
                     out.push(Output::Persist(persist));
                 }
                 Effect::Answer(call, answer) => out.push(Output::Answer(call, Ok(self.envelope(answer)))),
-                Effect::Push(peer, key, receipt) => self.spread.push(peer, key, Some(receipt)),
+                Effect::Push(peer, key, ack) => self.spread.push(peer, key, Some(ack)),
                 Effect::Charge(peer, price) => self.charge(now, peer, price),
                 Effect::Output(output) => out.push(output),
             }
@@ -83,16 +83,16 @@ impl<S: Store> Node<S> {
     /// Does what has become due for placement.
     pub(super) fn place_payloads(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         let founded_history = self.history.founding().is_some_and(|founding| founding.founder == self.id());
-        self.with_placement(now, out, |placement, cx| placement.survey(cx, founded_history).and_then(|()| placement.repair(cx)))
+        self.with_placement(now, out, |placement, cx| placement.check_capacity(cx, founded_history).and_then(|()| placement.repair(cx)))
     }
 
-    pub(super) fn on_receipts(&mut self, from: NodeId, receipts: Receipts, out: &mut Outbox) {
+    pub(super) fn on_acks(&mut self, from: NodeId, acks: Acks, out: &mut Outbox) {
         if self.membership.trusts(from) {
-            receipts.receipts.iter().for_each(|receipt| self.placement.on_receipt(*receipt, out));
+            acks.acks.iter().for_each(|ack| self.placement.on_ack(*ack, out));
         }
         let from = if is_planted(Bug::GuestCountedTwice) { from } else { self.membership.account(from) };
-        for receipt in receipts.receipts {
-            for (call, written) in self.copies.on_receipt(from, receipt) {
+        for ack in acks.acks {
+            for (call, written) in self.copies.on_ack(from, ack) {
                 out.push(Output::Reply(call, Reply::Write(Ok(written))));
             }
         }
@@ -157,8 +157,8 @@ impl<S: Store> Node<S> {
     fn on_payload_here(&mut self, hash: ContentHash, out: &mut Outbox) {
         // Several transfers may fetch one payload. Only the first that reports it counts; the others end with it.
         self.counters.payloads_fetched += u64::from(self.transfers.wants(hash));
-        // Receipts may be due for the records that name it.
-        self.unsettled.extend(self.owed.awaiting(hash));
+        // Acks may be due for the records that name it.
+        self.acks_due.extend(self.owed.awaiting(hash));
         for call in self.transfers.drop_want(hash) {
             out.push(Output::Reply(call, Reply::Want(Ok(()))));
         }
@@ -218,7 +218,7 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         self.next_refill = now.instant + REFILL_INTERVAL;
-        // If the node does not keep everything, reviews find what it lacks.
+        // If the node does not keep everything, repair rounds find what it lacks.
         if self.placement.copies().is_some() || !self.transfers.is_short(now.instant) {
             return Ok(());
         }
@@ -243,7 +243,7 @@ impl<S: Store> Node<S> {
             let hash = missing.hash;
             match self.transfers.choose(hash, &self.membership, &mut self.rng) {
                 Choice::AllBusy => self.transfers.block(hash),
-                // A review wants the payload again if this node still has to keep it.
+                // A repair round wants the payload again if this node still has to keep it.
                 Choice::Nobody if self.placement.copies().is_some() && !self.transfers.is_coming(hash) => {
                     self.placement.on_no_holder(now.instant, hash);
                     tell_no_holder(self.transfers.drop_want(hash), out);
@@ -281,45 +281,45 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn settle_receipts(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
-        let mut due: BTreeMap<NodeId, Vec<Receipt>> = BTreeMap::new();
-        for key in std::mem::take(&mut self.unsettled) {
+    pub(super) fn send_acks(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
+        let mut due: BTreeMap<NodeId, Vec<Ack>> = BTreeMap::new();
+        for key in std::mem::take(&mut self.acks_due) {
             let owed = self.owed.take(key);
             if owed.is_empty() {
                 continue;
             }
             let record = self.records.record(key)?;
-            for (receipt, to) in owed {
-                let Some(version) = record.version_or_successor(receipt.version) else { continue };
+            for (ack, to) in owed {
+                let Some(version) = record.version_or_successor(ack.version) else { continue };
                 let hash = version.content.payload().map(|payload| payload.hash);
                 let here = hash.map_or(Ok(true), |hash| self.records.keeps(hash))?;
-                let here = here || is_planted(Bug::ReceiptWithoutPayload);
+                let here = here || is_planted(Bug::AckWithoutPayload);
                 if here && !self.records.is_pending(key) {
-                    due.entry(to).or_default().push(receipt);
+                    due.entry(to).or_default().push(ack);
                 } else {
-                    self.owed.owe(key, receipt, to);
+                    self.owed.owe(key, ack, to);
                     hash.into_iter().for_each(|hash| self.owed.await_payload(key, hash));
                 }
             }
         }
-        for (to, receipts) in due {
+        for (to, acks) in due {
             let Some(target) = self.membership.target(to) else { continue };
-            for page in receipts.chunks(MAX_RECEIPTS) {
-                self.call(target.clone(), Request::Receipts(Receipts { receipts: page.to_vec() }), Purpose::Receipts(to), out);
+            for page in acks.chunks(MAX_ACKS) {
+                self.call(target.clone(), Request::Acks(Acks { acks: page.to_vec() }), Purpose::Acks(to), out);
             }
         }
         Ok(())
     }
 
     pub(super) fn seek_copies(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        self.settle_copies(now.instant, out);
+        self.end_copy_waits(now.instant, out);
         for ask in self.copies.due(now.instant) {
-            let peers = match self.placement.receivers(&self.membership, &self.records, ask.key, ask.receipt.version)? {
+            let peers = match self.placement.receivers(&self.membership, &self.records, ask.key, ask.ack.version)? {
                 Some(keepers) => keepers.into_iter().filter(|keeper| !ask.asked.contains(keeper)).collect(),
                 None => self.membership.pick_some(ask.count, &ask.asked, &mut self.rng),
             };
             for peer in &peers {
-                self.spread.push(*peer, ask.key, Some(ask.receipt));
+                self.spread.push(*peer, ask.key, Some(ask.ack));
             }
             self.copies.on_asked(ask.call, &peers);
         }
@@ -343,7 +343,7 @@ impl<S: Store> Node<S> {
                 if self.placement.is_beyond_share(&self.membership, self.records.store(), *key, *more) {
                     continue;
                 }
-                // A newcomer takes its share by reviews, which know the holders and keep the repair rate.
+                // A newcomer takes its share by repair rounds, which know the holders and keep the repair rate.
                 if via == Via::Snapshot && self.placement.copies().is_some()
                     || !self.placement.is_keeper(self.id(), payload.hash, payload.size)
                 {

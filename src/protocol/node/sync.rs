@@ -316,11 +316,11 @@ impl<S: Store> Node<S> {
     pub(super) fn on_rumors(&mut self, now: Now, from: NodeId, rumors: Rumors, out: &mut Outbox) -> Result<(), StoreError> {
         self.on_member_rumors(now, from, rumors.members, rumors.suspicions, out);
         self.merge_records(now, from, rumors.records, Via::Rumor, out)?;
-        for receipt in rumors.receipts {
-            let key = self.records.key(receipt.id);
-            self.owed.owe(key, receipt, from);
-            self.with_placement(now, out, |placement, cx| placement.keep_for_receipt(cx, from, key, receipt.version))?;
-            self.unsettled.insert(key);
+        for ack in rumors.acks {
+            let key = self.records.key(ack.id);
+            self.owed.owe(key, ack, from);
+            self.with_placement(now, out, |placement, cx| placement.keep_for_ack(cx, from, key, ack.version))?;
+            self.acks_due.insert(key);
         }
         Ok(())
     }
@@ -524,7 +524,7 @@ impl<S: Store> Node<S> {
             let mut keys: VecDeque<RecordKey> = batch.keys.into();
             let records = fill(&mut keys, &self.records)?;
             // Records that wait for the disk are pushed again once it has them. The rest goes with the next call.
-            let (receipts, later) = batch.receipts.into_iter().partition(|receipt| records.iter().any(|entry| entry.id == receipt.id));
+            let (acks, later) = batch.acks.into_iter().partition(|ack| records.iter().any(|entry| entry.id == ack.id));
             self.spread.put_back(peer, keys, Vec::from_iter::<Vec<_>>(later));
             let members: Vec<Member> = batch.members.iter().filter_map(|id| self.membership.claim(*id)).collect();
             let suspicions = batch.suspicions;
@@ -532,7 +532,7 @@ impl<S: Store> Node<S> {
                 self.spread.on_ended(peer, true);
                 continue;
             }
-            self.call(target, Request::Rumors(Rumors { records, receipts, members, suspicions }), Purpose::Rumors(peer), out);
+            self.call(target, Request::Rumors(Rumors { records, acks, members, suspicions }), Purpose::Rumors(peer), out);
         }
         Ok(())
     }

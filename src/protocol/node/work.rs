@@ -31,7 +31,7 @@ impl<S: Store> Node<S> {
         self.place_payloads(now, out)?;
         self.refill(now)?;
         self.start_transfers(now, out)?;
-        self.settle_receipts(out)?;
+        self.send_acks(out)?;
         self.seek_copies(now, out)?;
         self.with_placement(now, out, |placement, cx| placement.seek_second_copies(cx))?;
         self.push_news(now);

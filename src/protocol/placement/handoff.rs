@@ -1,4 +1,4 @@
-//! Letting go: the only way in which a kept copy becomes cache.
+//! Handoff: the only way in which a kept copy becomes cache.
 //!
 //! 1. The node marks the copy. Until the mark ends, it tells every node that wants to leave "not here".
 //! 2. It asks the keepers, and sends the [`Names`] of the payload. A keeper says "here" if it has read its copy and found
@@ -24,7 +24,7 @@ use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};
 use crate::sync::reconciliation::BUSY;
-use crate::wire::{Answer, Keeps, Leaving, Request};
+use crate::wire::{Answer, HandoffRequest, Keeps, Request};
 
 /// How long after the question its answers count.
 const VALID: Duration = Duration::from_secs(10);
@@ -41,8 +41,8 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 const MAX_READINGS: usize = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct LettingGo {
-    /// The marked copies: at most those of one review.
+pub(super) struct Handoff {
+    /// The marked copies: at most those of one repair round.
     marked: BTreeMap<ContentHash, Names>,
     /// The number of the open question, and when it was asked.
     question: Option<(u64, Instant)>,
@@ -51,12 +51,12 @@ pub(super) struct LettingGo {
     /// The keepers that said "here".
     here: BTreeMap<ContentHash, BTreeSet<NodeId>>,
     /// The questions of peers for which the disk reads, with the account of each peer.
-    readings: BTreeMap<PeerCall, (NodeId, Leaving)>,
+    readings: BTreeMap<PeerCall, (NodeId, HandoffRequest)>,
     /// Until when large payloads count as whole. The speed of the disk bounds them.
     whole: BTreeMap<ContentHash, Instant>,
 }
 
-impl LettingGo {
+impl Handoff {
     pub(super) fn is_under_way(&self) -> bool {
         !self.marked.is_empty()
     }
@@ -99,7 +99,7 @@ impl Placement {
     }
 
     /// Marks copies, and asks their keepers.
-    pub(super) fn begin_leaving(
+    pub(super) fn begin_handoff(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         copies: Vec<(&Missing, Vec<NodeId>)>,
@@ -107,47 +107,47 @@ impl Placement {
         let (mut questions, mut bytes) = (BTreeMap::<NodeId, BTreeMap<_, _>>::new(), 0);
         for (&Missing { hash, size, .. }, keepers) in copies {
             if bytes > 0 && bytes + size > MAX_READ {
-                self.agenda.hurry(hash, cx.now.instant);
+                self.repair_queue.hurry(hash, cx.now.instant);
             } else if let Some(names) = cx.records.store().names(hash)? {
                 bytes += size;
-                self.letting_go.marked.insert(hash, names);
+                self.handoff.marked.insert(hash, names);
                 keepers.into_iter().for_each(|keeper| _ = questions.entry(keeper).or_default().insert(hash, names));
             }
         }
         let number = cx.ids.next();
-        self.letting_go.question = self.letting_go.is_under_way().then_some((number, cx.now.instant));
+        self.handoff.question = self.handoff.is_under_way().then_some((number, cx.now.instant));
         for (peer, copies) in questions {
-            if cx.call(peer, Request::Leaving(Leaving { copies }), Asked::Leaving(number)) {
-                self.letting_go.open.insert(peer);
+            if cx.call(peer, Request::Handoff(HandoffRequest { copies }), Asked::Handoff(number)) {
+                self.handoff.open.insert(peer);
             }
         }
         Ok(())
     }
 
-    /// When all keepers have answered or the time is up, lets go of the copies that enough of them have.
-    pub(super) fn end_leaving(&mut self, cx: &mut Context<'_, impl Store>) {
-        let LettingGo { question, open, .. } = &mut self.letting_go;
+    /// When all keepers have answered or the time is up, hands off the copies that enough of them have.
+    pub(super) fn end_handoff(&mut self, cx: &mut Context<'_, impl Store>) {
+        let Handoff { question, open, .. } = &mut self.handoff;
         let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT) else { return };
         open.clear();
-        let LettingGo { marked, here, .. } = &self.letting_go;
+        let Handoff { marked, here, .. } = &self.handoff;
         let is_safe = |hash| cx.now.instant <= asked + VALID && here.get(hash).is_some_and(|peers| self.suffice(cx.members, peers));
         let keeping: Vec<_> =
-            marked.iter().filter(|(hash, _)| is_safe(*hash)).map(|(hash, names)| (*hash, KeepingChange::LetGo(*names))).collect();
+            marked.iter().filter(|(hash, _)| is_safe(*hash)).map(|(hash, names)| (*hash, KeepingChange::HandOff(*names))).collect();
         if keeping.is_empty() {
-            return self.letting_go.unmark();
+            return self.handoff.unmark();
         }
         self.persist(cx, Persist { keeping, ..Persist::default() }, Pending { unmarks: true, ..Pending::default() });
     }
 
     /// A peer wants to leave copies. The answer waits until the disk has read this node's.
-    pub(crate) fn on_leaving(
+    pub(crate) fn on_handoff(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         peer: NodeId,
         call: PeerCall,
-        asked: Leaving,
+        asked: HandoffRequest,
     ) -> Result<(), StoreError> {
-        let (account, LettingGo { readings, whole, .. }) = (cx.members.account(peer), &mut self.letting_go);
+        let (account, Handoff { readings, whole, .. }) = (cx.members.account(peer), &mut self.handoff);
         if readings.len() >= MAX_READINGS || readings.values().any(|(other, _)| *other == account) {
             cx.output(Output::Answer(call, Err(BUSY)));
             return Ok(());
@@ -173,7 +173,7 @@ impl Placement {
         call: PeerCall,
         read: &[ContentHash],
     ) -> Result<(), StoreError> {
-        let (store, state) = (cx.records.store(), &mut self.letting_go);
+        let (store, state) = (cx.records.store(), &mut self.handoff);
         let Some((_, asked)) = state.readings.remove(&call) else { return Ok(()) };
         let mut here = Keeps::default();
         for (hash, names) in asked.copies {

@@ -17,14 +17,14 @@ use crate::model::ids::NodeId;
 use crate::model::layout::{CopyCount, Layout, LayoutChange, LayoutError, NetworkSettings, Offer};
 use crate::model::member::MemberState;
 use crate::model::owner::OwnerId;
-use crate::model::rendezvous::Site;
+use crate::model::rendezvous::Candidate;
 use crate::store::Store;
 use crate::wire::{MAX_COUNTED, Request};
 
 /// How many peers hear of a change at once.
 const TOLD: usize = 8;
 /// How often a node looks at its space, its damaged copies and the absent nodes.
-const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
+const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Placement {
     /// An operator changes the layout. The reply waits for the disk.
@@ -44,7 +44,7 @@ impl Placement {
     }
 
     /// Brings the layout up to date with this node's disk and with the members.
-    pub(crate) fn survey(&mut self, cx: &mut Context<'_, impl Store>, founded_history: bool) -> Result<(), StoreError> {
+    pub(crate) fn check_capacity(&mut self, cx: &mut Context<'_, impl Store>, founded_history: bool) -> Result<(), StoreError> {
         if let (None, Some(copies)) = (self.layout.settings, self.config.copies)
             && founded_history
             && cx.members.me().owner() == OwnerId::FOUNDER
@@ -53,24 +53,24 @@ impl Placement {
             self.renew_offer(cx);
             self.announce_layout(cx, None);
         }
-        if cx.now.instant < self.next_survey {
+        if cx.now.instant < self.next_capacity_check {
             return Ok(());
         }
-        self.next_survey = cx.now.instant + SURVEY_INTERVAL;
+        self.next_capacity_check = cx.now.instant + CAPACITY_CHECK_INTERVAL;
         let overdrawn = self.overdrawn_guests(cx.members, cx.records.store());
         if overdrawn != self.overdrawn {
             self.overdrawn = overdrawn;
-            self.agenda.sweep(cx.now.instant);
-            self.list_sites(cx);
+            self.repair_queue.sweep(cx.now.instant);
+            self.list_candidates(cx);
         }
         if self.renew_offer(cx) | self.pass_over_absent(cx) {
             self.announce_layout(cx, None);
         } else if self.members != Some(cx.members.fingerprint()) {
-            self.list_sites(cx);
+            self.list_candidates(cx);
         }
         if self.copies.is_some() {
             for hash in cx.records.store().damaged(MAX_COUNTED)? {
-                self.agenda.include(hash, cx.now.instant);
+                self.repair_queue.include(hash, cx.now.instant);
             }
         }
         Ok(())
@@ -110,33 +110,33 @@ impl Placement {
         any
     }
 
-    /// Derives the sites from layout and members. If they have changed, all payloads are reviewed.
-    fn list_sites(&mut self, cx: &mut Context<'_, impl Store>) {
+    /// Derives the candidates from layout and members. If they have changed, all payloads are checked for repair.
+    fn list_candidates(&mut self, cx: &mut Context<'_, impl Store>) {
         let (me, mine, copies) = (cx.me(), cx.members.me().owner(), self.settings().copies.number());
-        let site = |(id, offer): (&NodeId, &Offer)| {
+        let candidate = |(id, offer): (&NodeId, &Offer)| {
             let member = cx.members.member(*id).filter(|member| member.state != MemberState::Forgotten)?;
-            Some(Site { id: *id, owner: member.owner(), is_live: member.state.is_live(), offer: offer.clone() })
+            Some(Candidate { id: *id, owner: member.owner(), is_live: member.state.is_live(), offer: offer.clone() })
         };
-        let mut sites: Vec<Site> = self.layout.offers.iter().filter(|_| copies.is_some()).filter_map(site).collect();
+        let mut candidates: Vec<Candidate> = self.layout.offers.iter().filter(|_| copies.is_some()).filter_map(candidate).collect();
         // A newcomer may hear of the members before their offers. It must not begin to fetch everything.
-        let nodes = sites.len().max(cx.members.live_count() + 1);
-        let declines_some = !self.overdrawn.is_empty() || sites.iter().any(|site| site.id == me && !site.offer.gives());
+        let nodes = candidates.len().max(cx.members.live_count() + 1);
+        let declines_some = !self.overdrawn.is_empty() || candidates.iter().any(|candidate| candidate.id == me && !candidate.offer.gives());
         let copies = copies.filter(|copies| nodes > *copies || declines_some);
-        sites.retain(|site| site.is_live || !site.offer.away);
+        candidates.retain(|candidate| candidate.is_live || !candidate.offer.away);
 
-        let absent = sites.iter().filter(|site| !site.is_live && [OwnerId::FOUNDER, site.owner].contains(&mine));
-        self.absent = absent.map(|site| (site.id, self.absent.get(&site.id).copied().unwrap_or(cx.now.instant))).collect();
+        let absent = candidates.iter().filter(|candidate| !candidate.is_live && [OwnerId::FOUNDER, candidate.owner].contains(&mine));
+        self.absent = absent.map(|candidate| (candidate.id, self.absent.get(&candidate.id).copied().unwrap_or(cx.now.instant))).collect();
         let is_first = self.members.replace(cx.members.fingerprint()).is_none();
-        let has_changed = is_first || (copies, &sites) != (self.copies, &self.sites);
+        let has_changed = is_first || (copies, &candidates) != (self.copies, &self.candidates);
         if has_changed && (copies.or(self.copies).is_some() || cx.records.store().space().has_cache) {
-            self.agenda.sweep(cx.now.instant);
+            self.repair_queue.sweep(cx.now.instant);
         }
-        (self.copies, self.sites) = (copies, sites);
+        (self.copies, self.candidates) = (copies, candidates);
     }
 
     fn keep_layout(&mut self, cx: &mut Context<'_, impl Store>, arranged: Option<ClientCall>) {
         self.fingerprint = self.layout.fingerprint();
-        self.list_sites(cx);
+        self.list_candidates(cx);
         let layout = Some(Box::new(self.layout.clone()));
         self.persist(cx, Persist { layout, ..Persist::default() }, Pending { arranged, ..Pending::default() });
     }

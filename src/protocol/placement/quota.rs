@@ -17,11 +17,12 @@ impl Placement {
     /// What a guest gives, and what it uses if it publishes `more` bytes. `None` for the founder, and while all nodes
     /// keep everything by the settings.
     pub(crate) fn contribution(&self, store: &impl Store, guest: OwnerId, more: u64) -> Option<Contribution> {
-        let sites = || self.sites.iter();
+        let candidates = || self.candidates.iter();
         let copies = self.settings().copies.number().filter(|_| guest != OwnerId::FOUNDER)?;
-        let copies = copies.min(sites().filter(|site| site.offer.gives()).count());
+        let copies = copies.min(candidates().filter(|candidate| candidate.offer.gives()).count());
         // A draining node counts until it is gone. Otherwise no node would take its last uploads.
-        let gives = sites().filter(|site| site.owner == guest).map(|site| site.offer.space).fold(0, u64::saturating_add);
+        let gives =
+            candidates().filter(|candidate| candidate.owner == guest).map(|candidate| candidate.offer.space).fold(0, u64::saturating_add);
         Some(Contribution { gives, uses: store.published(guest).saturating_add(more).saturating_mul(copies as u64) })
     }
 
@@ -49,13 +50,13 @@ impl Placement {
     /// Why the network does not take an upload of `size` bytes at this node; `None` if it does.
     pub(crate) fn lack_of_place(&self, members: &Membership, store: &impl Store, size: u64) -> Option<NoPlace> {
         if let Some(copies) = self.copies {
-            let giving = || self.sites.iter().filter(|site| site.offer.gives());
-            if !giving().any(|site| site.id == members.me().id) {
+            let giving = || self.candidates.iter().filter(|candidate| candidate.offer.gives());
+            if !giving().any(|candidate| candidate.id == members.me().id) {
                 return Some(NoPlace::Draining);
             }
             // A guest that says that it is full must not stop the uploads of others.
-            let needed = copies.min(giving().filter(|site| members.trusts(site.id)).count());
-            if giving().filter(|site| site.id == members.me().id || site.offer.fits(size)).count() < needed {
+            let needed = copies.min(giving().filter(|candidate| members.trusts(candidate.id)).count());
+            if giving().filter(|candidate| candidate.id == members.me().id || candidate.offer.fits(size)).count() < needed {
                 return Some(NoPlace::NetworkFull(needed));
             }
         }

@@ -1,7 +1,7 @@
-//! Reviews: a node compares what it keeps with what it should keep.
+//! Repair rounds: a node compares what it keeps with what it should keep.
 //!
-//! A review takes payloads from the agenda, and holds a census of those that concern this node. Then the node fetches
-//! what it has to keep, and begins to let go of what its keepers have. Uploads, repairs and drains all go this way.
+//! A repair round takes payloads from the repair queue, and holds a replica count of those that concern this node. Then the node fetches
+//! what it has to keep, and begins to hand off what its keepers have. Uploads, repairs and drains all go this way.
 //!
 //! Fetches take turns by the repair rate, unless no trusted node keeps the payload.
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
 
-use super::replica_count::Census;
+use super::replica_count::ReplicaCount;
 use super::{Context, Pending, Placement};
 use crate::io::Persist;
 use crate::model::error::StoreError;
@@ -20,14 +20,14 @@ use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::KeyHash;
 use crate::model::keeping::KeepingChange;
 use crate::model::owner::OwnerId;
-use crate::model::rendezvous::{Ranking, Site};
+use crate::model::rendezvous::{Candidate, Ranking};
 use crate::placement::transfer::MAX_WANTS;
 use crate::store::{Missing, Store};
 use crate::wire::MAX_COUNTED;
 
-/// The least time between two reviews. A guess: they take at most a quarter of the core's time.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(25);
-/// At this review of a payload that lacks copies, a node without room for it makes the others look.
+/// The least time between two repair rounds. A guess: they take at most a quarter of the core's time.
+const REPAIR_INTERVAL: Duration = Duration::from_millis(25);
+/// At this repair round of a payload that lacks copies, a node without room for it makes the others look.
 const RELIEF_AT: u32 = 3;
 /// One payload delays the next fetch at most so long, because a guest may name it with a false size. A payload
 /// that takes longer shares the rate with the next ones.
@@ -40,45 +40,45 @@ enum Verdict {
     Nothing,
     Fetch,
     Change(KeepingChange),
-    /// Ask these keepers, and let go.
-    Leave(Vec<NodeId>),
+    /// Hand the copy off to these keepers.
+    HandOff(Vec<NodeId>),
     /// Look again later.
     Wait,
-    /// Forget it until its owner gives enough, so that a guest cannot fill the agenda.
+    /// Forget it until its owner gives enough, so that a guest cannot fill the repair queue.
     Decline,
 }
 
 impl Placement {
     /// Ends a handoff and begins a repair round if they are due.
     pub(crate) fn repair(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        self.end_leaving(cx);
-        self.begin_review(cx)?;
-        self.end_censuses(cx)
+        self.end_handoff(cx);
+        self.begin_repair(cx)?;
+        self.end_counts(cx)
     }
 
-    /// Begins a review if one is due.
-    fn begin_review(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        if self.review_due().is_none_or(|due| due > cx.now.instant) {
+    /// Begins a repair round if one is due.
+    fn begin_repair(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
+        if self.repair_due().is_none_or(|due| due > cx.now.instant) {
             return Ok(());
         }
-        self.next_review = cx.now.instant + REVIEW_INTERVAL;
-        let (agenda, store) = (&mut self.agenda, cx.records.store());
-        let mut hashes = agenda.take_due(cx.now.instant, if agenda.is_sweeping() { MAX_COUNTED / 2 } else { MAX_COUNTED });
+        self.next_round = cx.now.instant + REPAIR_INTERVAL;
+        let (repair_queue, store) = (&mut self.repair_queue, cx.records.store());
+        let mut hashes = repair_queue.take_due(cx.now.instant, if repair_queue.is_sweeping() { MAX_COUNTED / 2 } else { MAX_COUNTED });
         // A sweep does not run ahead of the transfers that it causes.
         if cx.transfers.count() < MAX_WANTS / 2 || self.copies.is_none() {
             let most = MAX_COUNTED - hashes.len();
-            hashes.extend(agenda.take_page(cx.now.instant, most, |after| store.claimed(after, most))?);
+            hashes.extend(repair_queue.take_page(cx.now.instant, most, |after| store.claimed(after, most))?);
         }
         let mut payloads = Vec::new();
         for hash in hashes {
             match self.as_named(cx, hash)? {
                 Some(payload) if self.is_concerned(cx, &payload)? => payloads.push(payload),
                 // One record is about to drop the payload. Another one may still name it.
-                None if cx.records.store().names(hash)?.is_some() => self.agenda.note(hash, cx.now.instant),
-                Some(_) | None => self.settle_payload(cx, hash),
+                None if cx.records.store().names(hash)?.is_some() => self.repair_queue.note(hash, cx.now.instant),
+                Some(_) | None => self.finish_repair(cx, hash),
             }
         }
-        self.begin_census(cx, None, payloads);
+        self.begin_count(cx, None, payloads);
         Ok(())
     }
 
@@ -110,40 +110,40 @@ impl Placement {
 
     fn is_concerned(&self, cx: &Context<'_, impl Store>, &Missing { hash, size, .. }: &Missing) -> Result<bool, StoreError> {
         let Some(copies) = self.copies else { return cx.records.holds(hash) };
-        let is_candidate = Ranking::new(hash, &self.sites).candidates(copies, size).contains(&cx.me());
-        Ok(is_candidate || cx.records.keeps(hash)? || cx.records.store().awaits(hash)?)
+        let may_be_keeper = Ranking::new(hash, &self.candidates).possible_keepers(copies, size).contains(&cx.me());
+        Ok(may_be_keeper || cx.records.keeps(hash)? || cx.records.store().awaits(hash)?)
     }
 
-    fn settle_payload(&mut self, cx: &mut Context<'_, impl Store>, hash: ContentHash) {
-        self.agenda.settle(hash);
+    fn finish_repair(&mut self, cx: &mut Context<'_, impl Store>, hash: ContentHash) {
+        self.repair_queue.finish(hash);
         if self.copies.is_some() {
             cx.transfers.drop_planned(hash, cx.now.instant);
         }
     }
 
-    /// Acts on the census of a review.
-    pub(super) fn end_review(&mut self, cx: &mut Context<'_, impl Store>, census: &Census) -> Result<(), StoreError> {
+    /// Acts on the replica count of a repair round.
+    pub(super) fn end_repair(&mut self, cx: &mut Context<'_, impl Store>, count: &ReplicaCount) -> Result<(), StoreError> {
         let (mut keeping, mut leaving) = (Vec::new(), Vec::new());
-        for payload in &census.payloads {
-            let (hash, others, is_kept) = (payload.hash, census.keeping(payload.hash), cx.records.keeps(payload.hash)?);
+        for payload in &count.payloads {
+            let (hash, others, is_kept) = (payload.hash, count.keeping(payload.hash), cx.records.keeps(payload.hash)?);
             let is_short = self.copies.is_some_and(|copies| others.len() + usize::from(is_kept) < copies);
-            match self.judge(cx, payload, census, &others)? {
-                Verdict::Nothing if is_short => self.needs_relief |= !is_kept && self.agenda.reviews(hash) == Some(RELIEF_AT),
+            match self.judge(cx, payload, count, &others)? {
+                Verdict::Nothing if is_short => self.needs_relief |= !is_kept && self.repair_queue.attempts(hash) == Some(RELIEF_AT),
                 Verdict::Nothing | Verdict::Decline => {
-                    self.settle_payload(cx, hash);
+                    self.finish_repair(cx, hash);
                     continue;
                 }
                 Verdict::Wait => {}
                 Verdict::Fetch => self.plan_fetch(cx, payload, others)?,
                 Verdict::Change(change) => keeping.push((hash, change)),
-                Verdict::Leave(keepers) => leaving.push((payload, keepers)),
+                Verdict::HandOff(keepers) => leaving.push((payload, keepers)),
             }
-            self.agenda.put_off(hash, is_short, cx.now.instant, cx.rng);
+            self.repair_queue.put_off(hash, is_short, cx.now.instant, cx.rng);
         }
         if !keeping.is_empty() {
             self.persist(cx, Persist { keeping, ..Persist::default() }, Pending::default());
         }
-        self.begin_leaving(cx, leaving)
+        self.begin_handoff(cx, leaving)
     }
 
     /// `others` are the peers that keep the payload.
@@ -151,17 +151,19 @@ impl Placement {
         &self,
         cx: &Context<'_, impl Store>,
         &Missing { hash, size, key }: &Missing,
-        census: &Census,
+        count: &ReplicaCount,
         others: &[NodeId],
     ) -> Result<Verdict, StoreError> {
         let (me, is_kept) = (cx.me(), cx.records.store().copy(hash)?.map(|copy| copy.is_kept));
         let mut keepers = vec![me];
         if let Some(copies) = self.copies {
-            let ranking = Ranking::new(hash, &self.sites);
-            let candidates = ranking.candidates(copies, size);
+            let ranking = Ranking::new(hash, &self.candidates);
+            let possible = ranking.possible_keepers(copies, size);
             // A silent node keeps its place until it has been away for too long.
-            let may_keep = |id| if id == me { is_kept == Some(true) } else { others.contains(&id) || !census.answers.contains_key(&id) };
-            keepers = ranking.keepers(copies, |site: &Site| candidates.contains(&site.id) && (site.offer.fits(size) || may_keep(site.id)));
+            let may_keep = |id| if id == me { is_kept == Some(true) } else { others.contains(&id) || !count.answers.contains_key(&id) };
+            keepers = ranking.keepers(copies, |candidate: &Candidate| {
+                possible.contains(&candidate.id) && (candidate.offer.fits(size) || may_keep(candidate.id))
+            });
         }
         let is_keeper = keepers.contains(&me);
         keepers.retain(|id| others.contains(id));
@@ -169,11 +171,11 @@ impl Placement {
         Ok(match (is_keeper, is_kept) {
             (true, None | Some(false)) if !has_trusted_copy && self.is_beyond_share(cx.members, cx.records.store(), key, 0) => {
                 let will_sweep = key.blob.owner().is_some_and(|owner| self.overdrawn.contains(&owner));
-                if will_sweep && !census.has_gaps { Verdict::Decline } else { Verdict::Wait }
+                if will_sweep && !count.has_gaps { Verdict::Decline } else { Verdict::Wait }
             }
             (true, None) => Verdict::Fetch,
             (true, Some(false)) => Verdict::Change(KeepingChange::Keep),
-            (false, Some(true)) if self.suffice(cx.members, &keepers) => Verdict::Leave(keepers),
+            (false, Some(true)) if self.suffice(cx.members, &keepers) => Verdict::HandOff(keepers),
             (false, Some(true)) => Verdict::Wait,
             (false, None) if cx.records.store().awaits(hash)? => {
                 if !cx.transfers.is_coming(hash) && has_trusted_copy {
@@ -195,7 +197,7 @@ impl Placement {
         let rate = NonZeroU64::new(self.config.repair_rate).filter(|_| holders.iter().any(|id| cx.members.trusts(*id)));
         // If no transfer is planned, the turns taken so far were those of repairs that were called off.
         if cx.transfers.count() == 0 {
-            self.next_repair = self.next_repair.min(cx.now.instant + LONGEST_TURN);
+            self.next_fetch = self.next_fetch.min(cx.now.instant + LONGEST_TURN);
         }
         holders.shuffle(cx.rng);
         let candidates: Vec<NodeId> = cx.records.origin_of(payload)?.into_iter().chain(holders).collect();
@@ -203,9 +205,9 @@ impl Placement {
             cx.transfers.want(payload.clone(), &candidates, None, cx.now.instant);
             return Ok(());
         };
-        let at = self.next_repair.max(cx.now.instant);
+        let at = self.next_fetch.max(cx.now.instant);
         if cx.transfers.want_as_repair(payload.clone(), &candidates, rate, at) {
-            self.next_repair = at + Duration::from_micros(payload.size.saturating_mul(1_000_000) / rate).min(LONGEST_TURN);
+            self.next_fetch = at + Duration::from_micros(payload.size.saturating_mul(1_000_000) / rate).min(LONGEST_TURN);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! A census: which nodes keep these payloads?
+//! A replica count: which nodes keep these payloads?
 //!
-//! A census reads only rows, and its result may be out of date at once. It guides reviews and informs people. No node
-//! lets go of a copy because of a census alone.
+//! A replica count reads only rows, and its result may be out of date at once. It guides repair rounds and informs people. No node
+//! hands off a copy because of a replica count alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +16,11 @@ use crate::wire::{Keeps, MAX_COUNTED, Request};
 
 /// How many members are asked besides the likely holders: for a client, and in a search.
 const MAX_ASKED: usize = 32;
-/// A node searches for a payload that it still lacks after so many reviews. Its only holder may be an unlikely one.
+/// A node searches for a payload that it still lacks after so many repair rounds. Its only holder may be an unlikely one.
 const SEARCH_AFTER: u32 = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct Census {
+pub(super) struct ReplicaCount {
     /// At most [`MAX_COUNTED`].
     pub(super) payloads: Vec<Missing>,
     /// The peers whose answers are still to come.
@@ -31,7 +31,7 @@ pub(super) struct Census {
     pub(super) answers: BTreeMap<NodeId, Keeps>,
 }
 
-impl Census {
+impl ReplicaCount {
     /// The peers that keep a payload.
     pub(super) fn keeping(&self, hash: ContentHash) -> Vec<NodeId> {
         self.answers.iter().filter(|(_, keeps)| keeps.hashes.contains(&hash)).map(|(id, _)| *id).collect()
@@ -39,26 +39,26 @@ impl Census {
 }
 
 impl Placement {
-    /// Begins a census for a client, or else for a review.
-    pub(crate) fn begin_census(&mut self, cx: &mut Context<'_, impl Store>, client: Option<ClientCall>, mut payloads: Vec<Missing>) {
+    /// Begins a replica count for a client, or else for a repair round.
+    pub(crate) fn begin_count(&mut self, cx: &mut Context<'_, impl Store>, client: Option<ClientCall>, mut payloads: Vec<Missing>) {
         payloads.truncate(MAX_COUNTED);
         let others = cx.members.pick_some(MAX_ASKED, &[], cx.rng);
         let mut questions: BTreeMap<NodeId, Keeps> = BTreeMap::new();
         for Missing { hash, size, .. } in &payloads {
-            let is_overdue = self.agenda.reviews(*hash) >= Some(SEARCH_AFTER) && !cx.transfers.wants(*hash);
+            let is_overdue = self.repair_queue.attempts(*hash) >= Some(SEARCH_AFTER) && !cx.transfers.wants(*hash);
             let is_wide = client.is_some() || is_overdue && cx.records.keeps(*hash) == Ok(false);
             let others = others.iter().filter(|peer| is_wide && cx.members.has_met(**peer));
             for peer in self.likely_holders(cx.members, *hash, *size).iter().flatten().chain(others) {
                 questions.entry(*peer).or_default().hashes.insert(*hash);
             }
         }
-        let mut census = Census { payloads, ..Census::default() };
+        let mut count = ReplicaCount { payloads, ..ReplicaCount::default() };
         for (peer, question) in questions {
-            if cx.call(peer, Request::Keeps(question), Asked::Census(client)) {
-                census.open.insert(peer);
+            if cx.call(peer, Request::Keeps(question), Asked::ReplicaCount(client)) {
+                count.open.insert(peer);
             }
         }
-        self.censuses.insert(client, census);
+        self.counts.insert(client, count);
     }
 
     /// A peer asks which of these payloads this node keeps.
@@ -69,22 +69,22 @@ impl Placement {
 
     /// A peer has answered, or the call has failed.
     pub(super) fn on_counted(&mut self, peer: NodeId, client: Option<ClientCall>, answer: Option<Keeps>) {
-        if let Some(census) = self.censuses.get_mut(&client) {
-            census.open.remove(&peer);
-            census.has_gaps |= answer.is_none();
-            census.answers.extend(answer.map(|keeps| (peer, keeps)));
+        if let Some(count) = self.counts.get_mut(&client) {
+            count.open.remove(&peer);
+            count.has_gaps |= answer.is_none();
+            count.answers.extend(answer.map(|keeps| (peer, keeps)));
         }
     }
 
-    /// Ends the censuses that wait for no more answers.
-    pub(super) fn end_censuses(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        for (client, census) in Vec::from_iter(self.censuses.extract_if(.., |_, census| census.open.is_empty())) {
-            let count = |payload: &Missing| Ok(census.keeping(payload.hash).len() + usize::from(cx.records.keeps(payload.hash)?));
+    /// Ends the replica counts that wait for no more answers.
+    pub(super) fn end_counts(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
+        for (client, count) in Vec::from_iter(self.counts.extract_if(.., |_, count| count.open.is_empty())) {
+            let copies = |payload: &Missing| Ok(count.keeping(payload.hash).len() + usize::from(cx.records.keeps(payload.hash)?));
             match client {
                 Some(call) => {
-                    cx.output(Output::Reply(call, Reply::Count(Some(census.payloads.iter().map(count).collect::<Result<_, _>>()?))))
+                    cx.output(Output::Reply(call, Reply::Count(Some(count.payloads.iter().map(copies).collect::<Result<_, _>>()?))))
                 }
-                None => self.end_review(cx, &census)?,
+                None => self.end_repair(cx, &count)?,
             }
         }
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! 1. A peer is **eligible** if it is alive or suspect, this node trusts it, and it has not said that it is draining or
 //!    has no room for the payload. If the network keeps one copy of each payload, no peer is eligible.
-//! 2. The wait succeeds with the receipt of a trusted peer, or as soon as no peer is eligible. So a suspect peer keeps
+//! 2. The wait succeeds with the ack of a trusted peer, or as soon as no peer is eligible. So a suspect peer keeps
 //!    the client waiting until it answers or is declared dead, and a guest can neither delay nor fake a second copy.
 //! 3. Otherwise the wait fails: at its timeout, when the node stops, or when too many clients wait. The version stays.
 
@@ -20,9 +20,9 @@ use crate::model::ids::{BlobId, NodeId};
 use crate::model::rendezvous::Ranking;
 use crate::model::time::Instant;
 use crate::model::version::VersionId;
-use crate::placement::receipts::{MAX_WAITING, RECEIPT_TIMEOUT};
+use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};
 use crate::store::{Missing, Store};
-use crate::wire::Receipt;
+use crate::wire::Ack;
 
 /// The timeout for an empty payload. It is longer than it usually takes to declare a silent peer dead.
 const BASE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,7 +33,7 @@ const ASKED: usize = 2;
 
 #[derive(Debug)]
 struct Wait {
-    receipt: Receipt,
+    ack: Ack,
     size: u64,
     ask_at: Instant,
     until: Instant,
@@ -55,9 +55,9 @@ fn reply(call: ClientCall, is_replicated: bool) -> Output {
 }
 
 impl Placement {
-    /// A trusted peer has sent a receipt.
-    pub(crate) fn on_receipt(&mut self, receipt: Receipt, out: &mut Outbox) {
-        out.extend(self.second_copies.0.extract_if(.., |_, wait| wait.receipt == receipt).map(|(call, _)| reply(call, true)));
+    /// A trusted peer has sent an ack.
+    pub(crate) fn on_ack(&mut self, ack: Ack, out: &mut Outbox) {
+        out.extend(self.second_copies.0.extract_if(.., |_, wait| wait.ack == ack).map(|(call, _)| reply(call, true)));
     }
 
     /// Fails all waits, because the node stops.
@@ -82,27 +82,27 @@ impl Placement {
         // The payloads of the clients that wait already share the link with this one.
         let backlog = self.second_copies.0.values().map(|wait| wait.size).fold(size, u64::saturating_add);
         let until = cx.now.instant + BASE_TIMEOUT + Duration::from_secs(backlog / BYTES_PER_SECOND);
-        self.second_copies.0.insert(call, Wait { receipt: Receipt { id, version }, size, ask_at: cx.now.instant, until });
+        self.second_copies.0.insert(call, Wait { ack: Ack { id, version }, size, ask_at: cx.now.instant, until });
         Ok(())
     }
 
-    /// Asks peers for the receipts that are still missing, and ends the waits that are over.
+    /// Asks peers for the acks that are still missing, and ends the waits that are over.
     pub(crate) fn seek_second_copies(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         let due = self.second_copies.0.iter_mut().filter(|(_, wait)| wait.ask_at <= cx.now.instant).map(|(call, wait)| {
-            wait.ask_at = cx.now.instant + RECEIPT_TIMEOUT;
-            (*call, wait.receipt, wait.size, wait.until)
+            wait.ask_at = cx.now.instant + ACK_TIMEOUT;
+            (*call, wait.ack, wait.size, wait.until)
         });
-        for (call, receipt, size, until) in due.collect::<Vec<_>>() {
+        for (call, ack, size, until) in due.collect::<Vec<_>>() {
             let eligible = self.eligible_peers(cx.members, size);
             if eligible.is_empty() || until <= cx.now.instant {
                 self.second_copies.0.remove(&call);
                 cx.output(reply(call, eligible.is_empty()));
                 continue;
             }
-            let key = cx.records.key(receipt.id);
-            let payload = payload_of(cx.records, key, receipt.version)?;
+            let key = cx.records.key(ack.id);
+            let payload = payload_of(cx.records, key, ack.version)?;
             for peer in self.peers_to_ask(cx, eligible, payload) {
-                cx.effects.push(Effect::Push(peer, key, receipt));
+                cx.effects.push(Effect::Push(peer, key, ack));
             }
         }
         Ok(())
@@ -113,7 +113,7 @@ impl Placement {
             return vec![];
         }
         // Nodes make no offers while the network keeps all copies, and a newcomer's offer may not have arrived.
-        let offer = |id| self.sites.iter().find(|site| site.id == id).map(|site| &site.offer);
+        let offer = |id| self.candidates.iter().find(|candidate| candidate.id == id).map(|candidate| &candidate.offer);
         let has_room = |id| offer(id).is_none_or(|offer| offer.gives() && offer.fits(size));
         let others = members.others().map(|(member, _)| member.id);
         others.filter(|id| members.is_live(*id) && members.trusts(*id) && has_room(*id)).collect()
@@ -125,7 +125,8 @@ impl Placement {
             peers.retain(|id| cx.members.is_probed(*id));
         }
         if let (Some(copies), Some(Missing { hash, .. })) = (self.copies, payload) {
-            let mut keepers = Ranking::new(hash, &self.sites).keepers(copies, |site| site.id == cx.me() || peers.contains(&site.id));
+            let mut keepers =
+                Ranking::new(hash, &self.candidates).keepers(copies, |candidate| candidate.id == cx.me() || peers.contains(&candidate.id));
             keepers.retain(|id| *id != cx.me());
             if !keepers.is_empty() {
                 return keepers;

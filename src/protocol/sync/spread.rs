@@ -21,7 +21,7 @@ use crate::model::ids::NodeId;
 use crate::model::item::RecordKey;
 use crate::model::member::Suspicion;
 use crate::model::time::Instant;
-use crate::wire::{MAX_FRESH_MEMBERS, Receipt};
+use crate::wire::{Ack, MAX_FRESH_MEMBERS};
 
 /// How many peers a fresh record is pushed to. The share s of nodes that miss it solves s = e^(-4(1-s)): about 2 %.
 pub const FAN_OUT: usize = 4;
@@ -37,7 +37,7 @@ pub const NEWS_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 struct Queue {
     keys: BTreeSet<RecordKey>,
-    receipts: BTreeSet<Receipt>,
+    acks: BTreeSet<Ack>,
     members: BTreeSet<NodeId>,
     suspicions: BTreeSet<Suspicion>,
     calling: bool,
@@ -91,8 +91,8 @@ impl News {
 pub struct RumorBatch {
     /// Records to push.
     pub keys: Vec<RecordKey>,
-    /// Receipts to ask for.
-    pub receipts: Vec<Receipt>,
+    /// Acks to ask for.
+    pub acks: Vec<Ack>,
     /// Members whose claims to push.
     pub members: Vec<NodeId>,
     /// Suspicions to push.
@@ -143,11 +143,11 @@ impl Spread {
     }
 
     /// Queues a record for a peer.
-    pub fn push(&mut self, to: NodeId, key: RecordKey, receipt: Option<Receipt>) {
+    pub fn push(&mut self, to: NodeId, key: RecordKey, ack: Option<Ack>) {
         let queue = self.queue(to);
         if queue.keys.len() < MAX_QUEUED {
             queue.keys.insert(key);
-            queue.receipts.extend(receipt);
+            queue.acks.extend(ack);
         }
     }
 
@@ -188,19 +188,19 @@ impl Spread {
         let queue = self.queues.entry(to).or_default();
         queue.calling = true;
         let keys: Vec<RecordKey> = std::iter::from_fn(|| queue.keys.pop_first()).take(limit).collect();
-        // A request for a receipt travels with its record, or not at all.
-        let travels = |receipt: &Receipt| keys.iter().any(|key| key.blob == receipt.id);
-        let receipts = queue.receipts.extract_if(.., travels).collect();
+        // A request for an ack travels with its record, or not at all.
+        let travels = |ack: &Ack| keys.iter().any(|key| key.blob == ack.id);
+        let acks = queue.acks.extract_if(.., travels).collect();
         let members = std::iter::from_fn(|| queue.members.pop_first()).take(MAX_FRESH_MEMBERS).collect();
         let suspicions = std::iter::from_fn(|| queue.suspicions.pop_first()).take(MAX_FRESH_MEMBERS).collect();
-        RumorBatch { keys, receipts, members, suspicions }
+        RumorBatch { keys, acks, members, suspicions }
     }
 
     /// Puts back what did not fit into the call.
-    pub fn put_back(&mut self, to: NodeId, keys: impl IntoIterator<Item = RecordKey>, receipts: impl IntoIterator<Item = Receipt>) {
+    pub fn put_back(&mut self, to: NodeId, keys: impl IntoIterator<Item = RecordKey>, acks: impl IntoIterator<Item = Ack>) {
         let queue = self.queues.entry(to).or_default();
         queue.keys.extend(keys);
-        queue.receipts.extend(receipts);
+        queue.acks.extend(acks);
     }
 
     /// The call to `to` ended. If the peer did not answer, its queue is dropped.
@@ -258,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_for_a_receipt_travels_with_its_record() {
+    fn a_wish_for_an_ack_travels_with_its_record() {
         let mut spread = Spread::default();
-        let receipt = Receipt { id: key(2).blob, version: VersionId { stamp: crate::model::stamp::Stamp(1), origin: node(9) } };
+        let ack = Ack { id: key(2).blob, version: VersionId { stamp: crate::model::stamp::Stamp(1), origin: node(9) } };
         spread.push(node(1), key(1), None);
-        spread.push(node(1), key(2), Some(receipt));
+        spread.push(node(1), key(2), Some(ack));
         assert_eq!(spread.take(node(1), 1), RumorBatch { keys: vec![key(1)], ..RumorBatch::default() });
         spread.on_ended(node(1), true);
-        assert_eq!(spread.take(node(1), 1), RumorBatch { keys: vec![key(2)], receipts: vec![receipt], ..RumorBatch::default() });
+        assert_eq!(spread.take(node(1), 1), RumorBatch { keys: vec![key(2)], acks: vec![ack], ..RumorBatch::default() });
     }
 
     #[test]

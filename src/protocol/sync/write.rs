@@ -34,7 +34,7 @@ pub(crate) fn new_version(
     }
     // An upload brings its bytes, but a restored version must find them here: other nodes may delete them
     // meanwhile, because this version was covered. While this record waits for the disk, the bytes may be here only
-    // for another blob, which is about to let go of them.
+    // for another blob, which is about to release them.
     if let (Change::Restore(_), Content::Payload(payload)) = (&write.change, &content)
         && (records.is_pending(key) || !records.holds(payload.hash)?)
     {

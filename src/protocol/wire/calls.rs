@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BULK_CALL, BodyError, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest,
-    Keeps, Leaving, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, Receipts, RecordsAnswer,
+    Acks, BULK_CALL, BodyError, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, HandoffRequest, Holds, HoldsAnswer,
+    ItemsAnswer, ItemsRequest, Keeps, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, RecordsAnswer,
     RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
 use crate::history::talk::{HistoryAnswer, HistoryCall};
@@ -130,14 +130,14 @@ calls! {
         Rumors(Rumors) -> Taken, "rumors", BULK_CALL, "rumor";
         /// Fresh records. The receiver answers when its readers see them.
         Show(Show) -> Taken, "show", SMALL_CALL, "rumor";
-        /// Versions that the sender holds durably, payload included. The receiver asked for these receipts.
-        Receipts(Receipts) -> Taken, "receipts", BULK_CALL, "rumor";
+        /// Versions that the sender holds durably, payload included. The receiver asked for these acks.
+        Acks(Acks) -> Taken, "receipts", BULK_CALL, "rumor";
         /// Does the receiver hold this payload durably?
         Holds(Holds) -> Holds, "holds", SMALL_CALL, "payload";
         /// Which of these payloads does the receiver keep?
         Keeps(Keeps) -> Keeps, "keeps", SMALL_CALL, "payload";
-        /// On which of the receiver's copies can the sender rely, if it lets go of its own?
-        Leaving(Leaving) -> Keeps, "leaving", BULK_CALL, "payload";
+        /// On which of the receiver's copies can the sender rely, if it hands off its own?
+        Handoff(HandoffRequest) -> Keeps, "leaving", BULK_CALL, "payload";
         /// Two nodes merge their layouts.
         Layout(Layout) -> Layout, "layout", BULK_CALL, "members";
         /// Does the receiver reach that node?
@@ -162,11 +162,11 @@ calls! {
         Records(RecordsAnswer);
         /// To [`Request::Members`].
         Members(MemberList);
-        /// To [`Request::Rumors`], [`Request::Show`] and [`Request::Receipts`]: accepted.
+        /// To [`Request::Rumors`], [`Request::Show`] and [`Request::Acks`]: accepted.
         Taken(Taken);
         /// To [`Request::Holds`].
         Holds(HoldsAnswer);
-        /// To [`Request::Keeps`] and [`Request::Leaving`].
+        /// To [`Request::Keeps`] and [`Request::Handoff`].
         Keeps(Keeps);
         /// To [`Request::Layout`].
         Layout(Layout);

@@ -2,25 +2,26 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BodyError, MAX_RECEIPTS, Rules, at_most};
+use super::{BodyError, MAX_ACKS, Rules, at_most};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::version::VersionId;
 
-/// A version of a blob, as receipts name it.
+/// A version of a blob, as acks name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct Ack {
     /// The blob.
     pub id: BlobId,
     /// The version.
     pub version: VersionId,
 }
 
-/// Receipts.
+/// Acks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipts {
+pub struct Acks {
     /// The versions that the sender holds durably.
-    pub receipts: Vec<Receipt>,
+    #[serde(rename = "receipts")]
+    pub acks: Vec<Ack>,
 }
 
 /// Asks whether the receiver holds a payload.
@@ -56,9 +57,9 @@ pub struct PayloadsRequest {
     pub hashes: Vec<ContentHash>,
 }
 
-impl Rules for Receipts {
+impl Rules for Acks {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        at_most(self.receipts.len(), MAX_RECEIPTS)
+        at_most(self.acks.len(), MAX_ACKS)
     }
 }
 

@@ -20,9 +20,9 @@ pub struct Keeps {
     pub hashes: BTreeSet<ContentHash>,
 }
 
-/// The sender wants to let go of its copies, and asks whether it can rely on the receiver's.
+/// The sender wants to hand off its copies, and asks whether it can rely on the receiver's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leaving {
+pub struct HandoffRequest {
     /// The payloads, with their names at the sender.
     pub copies: BTreeMap<ContentHash, Names>,
 }
@@ -33,7 +33,7 @@ impl Rules for Keeps {
     }
 }
 
-impl Rules for Leaving {
+impl Rules for HandoffRequest {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
         at_most(self.copies.len(), MAX_COUNTED)
     }

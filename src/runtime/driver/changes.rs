@@ -113,8 +113,8 @@ impl Changes {
         if matches!(request, Request::Exchange(_)) {
             self.exchanged.note(from, self.me);
         }
-        if let Request::Receipts(receipts) = request {
-            self.tell(receipts.receipts.iter().map(|receipt| Change::Holder { blob: receipt.id, node: from }));
+        if let Request::Acks(acks) = request {
+            self.tell(acks.acks.iter().map(|ack| Change::Holder { blob: ack.id, node: from }));
         }
     }
 

@@ -200,7 +200,7 @@ async fn a_copy_that_is_let_go_leaves_the_remote_and_only_a_file_can_be_kept_aga
         scene.carry().await;
         let store = &scene.fixture.store;
         for (change, objects) in
-            [(KeepingChange::LetGo(store.names(scene.hash).unwrap().unwrap()), 0), (KeepingChange::Keep, has_file.into())]
+            [(KeepingChange::HandOff(store.names(scene.hash).unwrap().unwrap()), 0), (KeepingChange::Keep, has_file.into())]
         {
             store.persist(Persist { keeping: vec![(scene.hash, change)], ..Persist::default() }).await.await.unwrap().unwrap();
             scene.carry().await;

@@ -8,7 +8,7 @@
 //! 2. No version and no incarnation leaves its node before it is durable there.
 //! 3. What a node has only grows: it drops a version only when it has one that covers it.
 //! 4. A write is acknowledged when it is durable, `copies=N` when it is durable on N nodes.
-//! 5. A node sends a receipt only if it holds record and bytes durably.
+//! 5. A node sends an ack only if it holds record and bytes durably.
 //! 6. No node believes in an incarnation that its owner never had on disk.
 //! 7. A page of a snapshot leaves nothing out.
 //! 8. A node deletes bytes only when they are covered and it has the covering bytes.
@@ -26,7 +26,7 @@ mod memory;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::io::{RecordChange, Written};
-use gossip_cdn_protocol::wire::{Receipt, RecordEntry};
+use gossip_cdn_protocol::wire::{Ack, RecordEntry};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Record, Version, VersionId};
 
 use crate::disk::{Disk, Dropped};
@@ -247,13 +247,13 @@ impl Checker {
         }
     }
 
-    /// A node sends a receipt, which promises that it has a version, or one that has overwritten it.
-    pub(crate) fn on_receipt(&mut self, host: usize, disk: &Disk, record: &Record, receipt: Receipt) {
-        let version = record.version(receipt.version);
+    /// A node sends an ack, which promises that it has a version, or one that has overwritten it.
+    pub(crate) fn on_ack(&mut self, host: usize, disk: &Disk, record: &Record, ack: Ack) {
+        let version = record.version(ack.version);
         let has_bytes = |version: &Version| version.content.payload().is_none_or(|payload| disk.bytes(payload.hash).is_some());
-        let mut successors = record.versions().iter().filter(|version| self.covers(receipt.id, version.id(), receipt.version));
+        let mut successors = record.versions().iter().filter(|version| self.covers(ack.id, version.id(), ack.version));
         let held = version.map_or_else(|| successors.any(has_bytes), has_bytes);
-        self.require(held, || format!("n{host} gives a receipt for {} of {} and does not hold it", receipt.version, receipt.id));
+        self.require(held, || format!("n{host} sends an ack for {} of {} and does not hold it", ack.version, ack.id));
     }
 
     /// A write is acknowledged. `here` is the node's disk with the durable record of the blob, `others` the same of the

@@ -70,7 +70,7 @@ pub(crate) struct Committed {
     /// Covered versions whose bytes were deleted with it.
     pub(crate) dropped: Vec<Dropped>,
     /// Kept copies that became cache, each with the versions that named it then.
-    pub(crate) let_go: Vec<(ContentHash, Vec<(RecordKey, Version)>)>,
+    pub(crate) handed_off: Vec<(ContentHash, Vec<(RecordKey, Version)>)>,
     /// Versions that the disk did not have before.
     pub(crate) fresh: Vec<(BlobId, VersionId)>,
 }
@@ -126,7 +126,7 @@ pub(crate) struct Platter {
 
 impl Platter {
     fn apply(&mut self, queued: Queued) -> Committed {
-        let (mut dropped, mut fresh, mut let_go) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut dropped, mut fresh, mut handed_off) = (Vec::new(), Vec::new(), Vec::new());
         match &queued {
             Queued::File { name, bytes } => drop(self.files.insert(*name, *bytes)),
             Queued::Row { name, size, is_cache, .. } => {
@@ -165,7 +165,7 @@ impl Platter {
                     let gone = had.into_iter().filter(|version| !self.has_bytes_of(version));
                     dropped.extend(gone.map(|version| Dropped { key: change.key, version: version.id(), held: held() }));
                 }
-                let_go = self.change_keeping(persist).into_iter().map(|hash| (hash, self.naming(hash))).collect();
+                handed_off = self.change_keeping(persist).into_iter().map(|hash| (hash, self.naming(hash))).collect();
                 for member in &persist.members {
                     self.members.insert(member.id, member.clone());
                 }
@@ -186,7 +186,7 @@ impl Platter {
                 }
             }
         }
-        Committed { queued, dropped, let_go, fresh }
+        Committed { queued, dropped, handed_off, fresh }
     }
 
     /// The versions that are here with their bytes.

@@ -295,8 +295,8 @@ fn kind_of(kind: Kind) -> Option<bool> {
     match kind {
         Kind::Records | Kind::Snapshot | Kind::Rumors => Some(true),
         Kind::Exchange | Kind::Cells | Kind::Partitions | Kind::Sketches | Kind::Items => Some(false),
-        Kind::Keeps | Kind::Leaving | Kind::Layout => None,
-        Kind::Members | Kind::Receipts | Kind::Holds | Kind::Show | Kind::Grants | Kind::Probe | Kind::History => None,
+        Kind::Keeps | Kind::Handoff | Kind::Layout => None,
+        Kind::Members | Kind::Acks | Kind::Holds | Kind::Show | Kind::Grants | Kind::Probe | Kind::History => None,
     }
 }
 

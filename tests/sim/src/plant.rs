@@ -43,7 +43,7 @@ const AMONG_LOCKS: [Bug; 7] = [
     Bug::KeyUnchecked,
 ];
 
-/// The bugs that show only where nodes let go of copies.
+/// The bugs that show only where nodes hand off copies.
 const IN_PLACEMENT: [Bug; 5] = [Bug::NoMark, Bug::MarkAfterAsking, Bug::StaleAnswerCounted, Bug::CacheCounted, Bug::NamesUnchecked];
 
 /// A bug put in on purpose.

@@ -21,8 +21,8 @@ pub struct Outcome {
     pub tried: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
-    /// Copies that nodes let go of.
-    pub let_go: u64,
+    /// Copies that nodes handed off.
+    pub handed_off: u64,
     /// Faults that acted.
     pub tally: Tally,
     /// The cost of the run.
@@ -53,7 +53,7 @@ pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
         events,
         tried,
         acknowledged,
-        let_go: world.let_go(),
+        handed_off: world.handed_off(),
         tally: world.tally().clone(),
         report: world.report(),
         transcript: world.transcript().text().to_owned(),
@@ -95,8 +95,8 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
     }
     let (events, tried, acknowledged) =
         (total(|outcome| outcome.events), total(|outcome| outcome.tried), total(|outcome| outcome.acknowledged));
-    if let let_go @ 1.. = total(|outcome| outcome.let_go) {
-        text += &format!("copies let go {let_go}\n");
+    if let handed_off @ 1.. = total(|outcome| outcome.handed_off) {
+        text += &format!("copies handed off {handed_off}\n");
     }
     text + &format!(
         "seeds {}, failed {}\nevents {events}\nwrites {tried}, acknowledged {acknowledged}\nfaults that acted: {tally}\n",

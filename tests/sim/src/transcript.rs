@@ -67,8 +67,7 @@ impl Transcript {
                 format!("{} [{}]", if list.full { "all members" } else { "recent members" }, self.members(&list.members))
             }
             Request::Rumors(rumors) => {
-                let wishes =
-                    if rumors.receipts.is_empty() { String::new() } else { format!(", wishes {} receipts", rumors.receipts.len()) };
+                let wishes = if rumors.acks.is_empty() { String::new() } else { format!(", wishes {} receipts", rumors.acks.len()) };
                 let mut text = format!("rumors [{}]{wishes}", self.entries(&rumors.records));
                 if !rumors.members.is_empty() {
                     text += &format!(" of members [{}]", self.members(&rumors.members));
@@ -79,15 +78,15 @@ impl Transcript {
                 }
                 text
             }
-            Request::Receipts(receipts) => {
-                let each = receipts.receipts.iter().map(|receipt| format!("{}={}", blob(receipt.id), self.version_id(receipt.version)));
+            Request::Acks(acks) => {
+                let each = acks.acks.iter().map(|ack| format!("{}={}", blob(ack.id), self.version_id(ack.version)));
                 format!("receipts [{}]", each.collect::<Vec<_>>().join(" "))
             }
             Request::Grants(grants) => format!("{} grants", grants.entries.len()),
             Request::Show(show) => format!("show [{}]", self.entries(&show.records)),
             Request::Holds(holds) => format!("holds {}?", hash(holds.hash)),
             Request::Keeps(asked) => format!("keeps [{}]?", hashes(&asked.hashes)),
-            Request::Leaving(asked) => format!("leaving [{}]", hashes(asked.copies.keys())),
+            Request::Handoff(asked) => format!("leaving [{}]", hashes(asked.copies.keys())),
             Request::Layout(layout) => format!("layout of {}", layout.offers.len()),
             Request::Probe(probe) => format!("probe {}", self.node(probe.id)),
             Request::Snapshot(asked) => {

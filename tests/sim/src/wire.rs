@@ -2,7 +2,7 @@
 
 use std::io;
 
-use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_BODY, Receipt, RecordEntry, Request};
+use gossip_cdn_protocol::wire::{Ack, Answer, Envelope, MAX_BODY, RecordEntry, Request};
 use gossip_cdn_protocol::{Member, Record};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,11 +27,11 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Records(body) => survives(request, body),
         Request::Members(body) => survives(request, body),
         Request::Rumors(body) => survives(request, body),
-        Request::Receipts(body) => survives(request, body),
+        Request::Acks(body) => survives(request, body),
         Request::Grants(body) => survives(request, body),
         Request::Show(body) => survives(request, body),
         Request::Keeps(body) => survives(request, body),
-        Request::Leaving(body) => survives(request, body),
+        Request::Handoff(body) => survives(request, body),
         Request::Layout(body) => survives(request, body),
         Request::Holds(body) => survives(request, body),
         Request::Probe(body) => survives(request, body),
@@ -74,7 +74,7 @@ fn survives<A, T: Clone + PartialEq + Serialize + DeserializeOwned>(envelope: &E
 pub(crate) struct Said<'a> {
     pub(crate) entries: Option<&'a mut Vec<RecordEntry>>,
     pub(crate) members: Option<&'a mut Vec<Member>>,
-    pub(crate) receipts: Vec<Receipt>,
+    pub(crate) acks: Vec<Ack>,
 }
 
 impl Said<'_> {
@@ -101,7 +101,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         Request::Rumors(rumors) => Said { entries: Some(&mut rumors.records), members: Some(&mut rumors.members), ..Said::default() },
         Request::Show(show) => Said { entries: Some(&mut show.records), ..Said::default() },
         Request::Members(list) => Said { members: Some(&mut list.members), ..Said::default() },
-        Request::Receipts(receipts) => Said { receipts: receipts.receipts.clone(), ..Said::default() },
+        Request::Acks(acks) => Said { acks: acks.acks.clone(), ..Said::default() },
         Request::Exchange(_)
         | Request::Cells(_)
         | Request::Partitions(_)
@@ -109,7 +109,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Items(_)
         | Request::Snapshot(_)
         | Request::Keeps(_)
-        | Request::Leaving(_)
+        | Request::Handoff(_)
         | Request::Layout(_)
         | Request::Holds(_)
         | Request::Grants(_)

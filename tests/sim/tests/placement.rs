@@ -1,4 +1,4 @@
-//! Copies go to their keepers, and come back when one is lost. The world checks every copy that a node lets go of.
+//! Copies go to their keepers, and come back when one is lost. The world checks every copy that a node hands off.
 
 use std::time::Duration;
 
@@ -124,7 +124,7 @@ fn uploads_do_not_wait_for_the_repair_rate_when_a_node_is_full() {
     let mut world = network(4, 3);
     world.run_short(3, true);
     world.run_for(seconds(20));
-    // The first review of a payload comes after 400 ms.
+    // The first repair round of a payload comes after 400 ms.
     (0..BLOBS).for_each(|n| _ = world.write(0, Wish::put(Some(blob(n)), n, 1000)));
     world.run_for(Duration::from_millis(350));
     assert_eq!(copies(&world), (3, 3));

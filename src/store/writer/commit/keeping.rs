@@ -12,7 +12,7 @@ impl Batch<'_> {
     pub(super) fn change_keeping(&mut self, hash: ContentHash, change: KeepingChange) -> Result<(), Error> {
         match change {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
-            KeepingChange::LetGo(names) => {
+            KeepingChange::HandOff(names) => {
                 if !self.pins.is_pinned(hash) && !self.is_proposed(hash)? && self.rows.names(hash)? == Some(names) {
                     self.let_go(hash)?;
                 }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     fn letting_go(fixture: &Fixture) -> KeepingChange {
-        KeepingChange::LetGo(fixture.store.names(ContentHash::of(BYTES)).unwrap().unwrap())
+        KeepingChange::HandOff(fixture.store.names(ContentHash::of(BYTES)).unwrap().unwrap())
     }
 
     async fn change(fixture: &Fixture, change: KeepingChange) {

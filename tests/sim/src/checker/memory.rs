@@ -9,9 +9,9 @@
 //! 2. A disk loses bytes when it is put back or when they rot. The checker does not ask for these bytes while no disk
 //!    has them together with a version that names them and stays. Another disk may drop its copy with the version that
 //!    named it. So may a disk that gets the bytes anew for another blob.
-//! 3. A receipt is a promise about the disk as it was. A version counts as a copy for a write that waited for it, even
+//! 3. An ack is a promise about the disk as it was. A version counts as a copy for a write that waited for it, even
 //!    if the disk was put back since then, the version was written over, or its bytes rotted.
-//! 4. A node that takes another key while a write waits for its receipt may count as two copies, because a receipt
+//! 4. A node that takes another key while a write waits for its ack may count as two copies, because an ack
 //!    bears only the node's id.
 //! 5. After a disk was copied or put back, the stamps of its key prove nothing from the moment of the copied state on.
 //!    A version written under that key since then is covered by every version whose vector clock covers it, whatever
@@ -159,8 +159,8 @@ impl Checker {
         self.memory.endangered.extend(hash);
     }
 
-    /// A host has let go of its copy of these versions, after enough others had theirs. Its receipts still count.
-    pub(crate) fn on_let_go(&mut self, host: usize, versions: impl Iterator<Item = (BlobId, VersionId)>) {
+    /// A host has handed off its copy of these versions, after enough others had theirs. Its acks still count.
+    pub(crate) fn on_handed_off(&mut self, host: usize, versions: impl Iterator<Item = (BlobId, VersionId)>) {
         self.memory.had.extend(versions.map(|(blob, id)| (host, blob, id)));
     }
 

@@ -13,24 +13,24 @@ impl Platter {
     /// Applies what a persist says about placement. Returns the kept copies that became cache.
     pub(super) fn change_keeping(&mut self, persist: &Persist) -> Vec<ContentHash> {
         persist.layout.iter().for_each(|layout| self.layout.clone_from(layout));
-        let mut let_go = Vec::new();
+        let mut handed_off = Vec::new();
         for &(hash, change) in &persist.keeping {
             match change {
                 KeepingChange::Keep => _ = self.cache.remove(&hash),
-                KeepingChange::LetGo(names) => {
+                KeepingChange::HandOff(names) => {
                     if self.has_row(hash)
                         && !self.pins.contains_key(&hash)
                         && !self.proposed.contains(&hash)
                         && self.names(hash) == Some(names)
                         && self.cache.insert(hash)
                     {
-                        let_go.push(hash);
+                        handed_off.push(hash);
                     }
                 }
                 KeepingChange::Waive => self.waive(hash),
             }
         }
-        let_go
+        handed_off
     }
 
     fn waive(&mut self, hash: ContentHash) {

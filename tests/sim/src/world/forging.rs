@@ -3,7 +3,7 @@
 //! 1. Its hosts tell the lies of [`super::lying`], change their messages at random as in [`crate::hostile`], send wrong
 //!    bytes, and leave requests unanswered.
 //! 2. It has one more node, the **puppet**, which runs no core and sends whatever the guest's keys can sign: claims,
-//!    suspicions, versions, receipts and parts of the history. It knows the state of its victim.
+//!    suspicions, versions, acks and parts of the history. It knows the state of its victim.
 //! 3. It also makes versions that do count, of **wild** blobs: its own and common ones. It gives each victim other ones
 //!    under the same names. The checker does not follow them, but honest hosts must end with the same.
 
@@ -17,7 +17,7 @@ use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
-use gossip_cdn_protocol::wire::{Envelope, MembersRequest, Receipt, Receipts, RecordEntry, Request, Rumors, VERSION};
+use gossip_cdn_protocol::wire::{Ack, Acks, Envelope, MembersRequest, RecordEntry, Request, Rumors, VERSION};
 use gossip_cdn_protocol::{BlobId, Content, Member, MemberState, NodeId, Payload, Record, Stamp, VectorClock, Version, WallTime};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
@@ -145,8 +145,8 @@ impl World {
     }
 
     /// All nodes of the guest say at once that they have what a host has asked one of them to keep.
-    pub(super) fn forge_receipts(&mut self, victim: usize, receipts: &[Receipt]) {
-        let request = Request::Receipts(Receipts { receipts: receipts.to_vec() });
+    pub(super) fn forge_acks(&mut self, victim: usize, acks: &[Ack]) {
+        let request = Request::Acks(Acks { acks: acks.to_vec() });
         let keys: Vec<NodeId> = self.hosts.iter().filter(|host| host.is_hostile()).map(|host| host.key_id).collect();
         keys.into_iter().for_each(|key| self.send_as(key, victim, request.clone()));
         self.send_as_puppet(victim, request);

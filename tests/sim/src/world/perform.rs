@@ -293,7 +293,7 @@ impl World {
             }
         }
         persist.history.iter().for_each(|change| self.checker.on_saved(change));
-        committed.let_go.iter().for_each(|(hash, naming)| self.check_letting_go(number, *hash, naming));
+        committed.handed_off.iter().for_each(|(hash, naming)| self.check_handoff(number, *hash, naming));
         let sound = self.quorums.on_durable(self.hosts[number].id, &persist.history);
         self.require_of_history(sound.map_err(|what| format!("n{number} has {what}")));
         self.checker.on_issued(self.hosts[number].id, persist.incarnation.unwrap_or_default());
@@ -309,10 +309,10 @@ impl World {
         let own = said.members().iter().filter(|member| member.id == id);
         let told = own.map(|member| member.incarnation).max().unwrap_or(incarnation);
         self.checker.require(told.max(incarnation) <= durable, || format!("n{number} tells incarnation {told} before it is durable"));
-        for receipt in &said.receipts {
+        for ack in &said.acks {
             let host = &self.hosts[number];
-            let record = host.core.as_ref().map(|core| host.disk.record(core.records().key(receipt.id))).unwrap_or_default();
-            self.checker.on_receipt(number, &host.disk, &record, *receipt);
+            let record = host.core.as_ref().map(|core| host.disk.record(core.records().key(ack.id))).unwrap_or_default();
+            self.checker.on_ack(number, &host.disk, &record, *ack);
         }
     }
 
@@ -419,9 +419,9 @@ impl World {
         }
         if let (Some(((caller, _), _)), Request::Rumors(rumors)) = (back, &request.body)
             && self.attacks(to, caller)
-            && !rumors.receipts.is_empty()
+            && !rumors.acks.is_empty()
         {
-            self.forge_receipts(caller, &rumors.receipts);
+            self.forge_acks(caller, &rumors.acks);
         }
         let is_hostile = self.is_hostile(request.sender);
         let is_expelled = is_hostile && self.has_expelled(to);

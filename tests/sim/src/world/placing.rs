@@ -5,8 +5,8 @@
 //!    each copy that has rotted since the question. A disk that was put back since then voids the rule.
 //! 2. At rest every payload has N kept copies.
 //!
-//! In a **fickle** world the space of nodes changes several times a second, censuses lie, and each node hears a
-//! false space of all others. So nodes rarely agree on the keepers, and only the rule for letting go protects copies.
+//! In a **fickle** world the space of nodes changes several times a second, replica counts lie, and each node hears a
+//! false space of all others. So nodes rarely agree on the keepers, and only the rule for handoff protects copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
@@ -40,7 +40,7 @@ pub(super) struct Placed {
     asked: BTreeMap<usize, u64>,
     /// When a copy rotted, or a whole disk was put back.
     losses: Vec<(u64, Option<ContentHash>)>,
-    let_go: u64,
+    handed_off: u64,
 }
 
 impl Placed {
@@ -82,9 +82,9 @@ impl World {
         (0..self.hosts.len()).filter(|host| hash(*host).is_some_and(|hash| self.hosts[*host].disk.platter().keeps(hash))).collect()
     }
 
-    /// How many copies nodes have let go of.
-    pub fn let_go(&self) -> u64 {
-        self.placed.let_go
+    /// How many copies nodes have handed off.
+    pub fn handed_off(&self) -> u64 {
+        self.placed.handed_off
     }
 
     /// Runs a seed from its beginning to its end.
@@ -128,8 +128,8 @@ impl World {
 
     fn is_drained(&self, host: usize) -> bool {
         let host = &self.hosts[host];
-        let sites = host.core.iter().flat_map(|core| core.placement().sites);
-        sites.filter(|site| site.id == host.id).all(|site| site.offer.draining)
+        let candidates = host.core.iter().flat_map(|core| core.placement().candidates);
+        candidates.filter(|candidate| candidate.id == host.id).all(|candidate| candidate.offer.draining)
     }
 
     fn set_copies_by_dice(&mut self, host: usize, least: u8) {
@@ -169,7 +169,7 @@ impl World {
 
     /// Notes a host's question. The hostile guest sets one copy, and takes the space of all others away.
     pub(super) fn watch_placement(&mut self, number: usize, attacks: bool, request: &mut Request) {
-        if matches!(request, Request::Leaving(_)) {
+        if matches!(request, Request::Handoff(_)) {
             self.placed.asked.insert(number, self.now);
         }
         if let (Request::Layout(layout), true) = (request, attacks) {
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// The hostile guest says that it keeps everything. So does every other census in a fickle world.
+    /// The hostile guest says that it keeps everything. So does every other replica count in a fickle world.
     pub(super) fn boast(&mut self, number: usize, kind: Kind, attacks: bool, answer: &mut Answer) {
         if let Answer::Keeps(keeps) = answer
             && (attacks || kind == Kind::Keeps && self.placed.is_fickle && !self.healing && self.rng.random())
@@ -202,10 +202,10 @@ impl World {
     }
 
     /// Checks rule 1.
-    pub(super) fn check_letting_go(&mut self, number: usize, hash: ContentHash, naming: &[(RecordKey, Version)]) {
-        self.note(Some(number), format_args!("lets go of {}", transcript::hash(hash)));
-        self.placed.let_go += 1;
-        self.checker.on_let_go(number, naming.iter().map(|(key, version)| (key.blob, version.id())));
+    pub(super) fn check_handoff(&mut self, number: usize, hash: ContentHash, naming: &[(RecordKey, Version)]) {
+        self.note(Some(number), format_args!("hands off {}", transcript::hash(hash)));
+        self.placed.handed_off += 1;
+        self.checker.on_handed_off(number, naming.iter().map(|(key, version)| (key.blob, version.id())));
         let asked = self.placed.asked.get(&number).copied().unwrap_or(self.now);
         let lost = |what| self.placed.losses.iter().filter(|(at, lost)| *at >= asked && *lost == what).count();
         if lost(None) > 0 || self.hosts[number].is_hostile() {
@@ -216,7 +216,7 @@ impl World {
             let is_covered = self.hosts.iter().any(|host| host.disk.record(*key).versions().iter().any(|other| other.dominates(version)));
             let keeps = |host: &&Host| host.number != number && host.disk.platter().keeps(hash) && host.disk.record(*key).covers(version);
             let left = self.honest().filter(keeps).count();
-            self.checker.require(is_covered || left >= due, || format!("n{number} lets go of {hash}, and leaves {left} of {due} copies"));
+            self.checker.require(is_covered || left >= due, || format!("n{number} hands off {hash}, and leaves {left} of {due} copies"));
         }
     }
 
@@ -230,7 +230,7 @@ impl World {
         }
         let due = first.settings.copies.number().map_or(running.len(), |copies| self.promised(copies).min(running.len()));
         // A copy too many may stay where a node is full, or where a guest lies.
-        let is_exact = self.forger.is_none() && first.sites.iter().all(|site| site.offer.room > 1 << 20);
+        let is_exact = self.forger.is_none() && first.candidates.iter().all(|candidate| candidate.offer.room > 1 << 20);
         let most = first.settings.copies.number().filter(|_| is_exact).unwrap_or(usize::MAX);
         here.iter().find_map(|hash| {
             let kept = running.iter().filter(|host| host.disk.platter().keeps(*hash)).count();

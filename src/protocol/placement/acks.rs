@@ -1,11 +1,11 @@
-//! Receipts: on how many nodes is a version durable?
+//! Acks: on how many nodes is a version durable?
 //!
-//! There are two halves. The asking half ([`Copies`]) counts the receipts for writes whose client wants more than one
-//! copy, and asks further peers while receipts are missing. The answering half ([`Owed`]) remembers which peer wants a
-//! receipt for which version, until record and payload are both on disk here.
+//! There are two halves. The asking half ([`Copies`]) counts the acks for writes whose client wants more than one
+//! copy, and asks further peers while acks are missing. The answering half ([`Owed`]) remembers which peer wants a
+//! ack for which version, until record and payload are both on disk here.
 //!
-//! 1. A receipt is sent only if the persisted record has the version and its payload is held durably. If the version
-//!    was overwritten, the same must hold for its successor. Otherwise writes of a hot key would never get receipts.
+//! 1. An ack is sent only if the persisted record has the version and its payload is held durably. If the version
+//!    was overwritten, the same must hold for its successor. Otherwise writes of a hot key would never get acks.
 //! 2. A node counts once, however often it answers. All nodes of a guest count once together.
 //! 3. Both tables are bounded. Beyond the bound, the asking half refuses a write, and the answering half drops the
 //!    request; the asking node then turns to other peers.
@@ -18,15 +18,15 @@ use crate::model::calls::ClientCall;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::time::Instant;
-use crate::wire::Receipt;
+use crate::wire::Ack;
 
-/// Most writes waiting for receipts.
+/// Most writes waiting for acks.
 pub const MAX_WAITING: usize = 1024;
-/// Most receipts owed.
+/// Most acks owed.
 pub const MAX_OWED: usize = 8192;
-/// How long a peer has to send its receipt before another peer is asked as well. A guess: a few fsyncs and a small
+/// How long a peer has to send its ack before another peer is asked as well. A guess: a few fsyncs and a small
 /// transfer.
-pub const RECEIPT_TIMEOUT: Duration = Duration::from_millis(500);
+pub const ACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 struct WaitingWrite {
@@ -44,8 +44,8 @@ struct WaitingWrite {
 pub struct AskForCopies {
     /// Its record.
     pub key: RecordKey,
-    /// The receipt to ask for.
-    pub receipt: Receipt,
+    /// The ack to ask for.
+    pub ack: Ack,
     /// How many more peers to ask.
     pub count: usize,
     /// The peers that were asked already.
@@ -54,7 +54,7 @@ pub struct AskForCopies {
     pub call: ClientCall,
 }
 
-/// Writes of this node that wait for receipts from others.
+/// Writes of this node that wait for acks from others.
 #[derive(Debug, Default)]
 pub struct Copies {
     waiting: BTreeMap<ClientCall, WaitingWrite>,
@@ -76,10 +76,10 @@ impl Copies {
     pub fn due(&mut self, now: Instant) -> Vec<AskForCopies> {
         let mut asks = Vec::new();
         for (call, waiting) in self.waiting.iter_mut().filter(|(_, waiting)| waiting.ask_again <= now) {
-            waiting.ask_again = now + RECEIPT_TIMEOUT;
+            waiting.ask_again = now + ACK_TIMEOUT;
             asks.push(AskForCopies {
                 key: waiting.key,
-                receipt: Receipt { id: waiting.written.blob, version: waiting.written.version },
+                ack: Ack { id: waiting.written.blob, version: waiting.written.version },
                 count: waiting.wanted.saturating_sub(1 + waiting.have.len()),
                 asked: waiting.asked.iter().copied().collect(),
                 call: *call,
@@ -88,8 +88,8 @@ impl Copies {
         asks
     }
 
-    /// These peers were asked. If there was no peer left to ask, all peers without a receipt are asked again: the
-    /// request or the receipt may have been lost.
+    /// These peers were asked. If there was no peer left to ask, all peers without an ack are asked again: the
+    /// request or the ack may have been lost.
     pub fn on_asked(&mut self, call: ClientCall, peers: &[NodeId]) {
         let Some(waiting) = self.waiting.get_mut(&call) else { return };
         if peers.is_empty() {
@@ -99,9 +99,9 @@ impl Copies {
     }
 
     /// `from` holds that version durably. Returns the writes that are complete now.
-    pub fn on_receipt(&mut self, from: NodeId, receipt: Receipt) -> Vec<(ClientCall, Written)> {
+    pub fn on_ack(&mut self, from: NodeId, ack: Ack) -> Vec<(ClientCall, Written)> {
         for waiting in self.waiting.values_mut() {
-            if waiting.written.blob == receipt.id && waiting.written.version == receipt.version {
+            if waiting.written.blob == ack.id && waiting.written.version == ack.version {
                 waiting.have.insert(from);
             }
         }
@@ -124,35 +124,35 @@ impl Copies {
     }
 }
 
-/// Receipts that other nodes want.
+/// Acks that other nodes want.
 #[derive(Debug, Default)]
 pub struct Owed {
-    owed: BTreeMap<RecordKey, BTreeSet<(Receipt, NodeId)>>,
-    /// The payloads that the receipts of a record wait for; at most one for each receipt.
+    owed: BTreeMap<RecordKey, BTreeSet<(Ack, NodeId)>>,
+    /// The payloads that the acks of a record wait for; at most one for each ack.
     awaited: BTreeMap<RecordKey, BTreeSet<ContentHash>>,
     len: usize,
 }
 
 impl Owed {
-    /// Remembers that `to` wants a receipt.
-    pub fn owe(&mut self, key: RecordKey, receipt: Receipt, to: NodeId) {
-        if self.len < MAX_OWED && self.owed.entry(key).or_default().insert((receipt, to)) {
+    /// Remembers that `to` wants an ack.
+    pub fn owe(&mut self, key: RecordKey, ack: Ack, to: NodeId) {
+        if self.len < MAX_OWED && self.owed.entry(key).or_default().insert((ack, to)) {
             self.len += 1;
         }
     }
 
-    /// Remembers that a receipt owed for the record waits for this payload.
+    /// Remembers that an ack owed for the record waits for this payload.
     pub fn await_payload(&mut self, key: RecordKey, hash: ContentHash) {
         self.awaited.entry(key).or_default().insert(hash);
     }
 
-    /// The records whose receipts wait for this payload. Several blobs may have the same bytes.
+    /// The records whose acks wait for this payload. Several blobs may have the same bytes.
     pub fn awaiting(&self, hash: ContentHash) -> impl Iterator<Item = RecordKey> {
         self.awaited.iter().filter(move |(_, hashes)| hashes.contains(&hash)).map(|(key, _)| *key)
     }
 
-    /// Takes the receipts owed for a record. The caller sends each one or puts it back with [`Self::owe`].
-    pub fn take(&mut self, key: RecordKey) -> BTreeSet<(Receipt, NodeId)> {
+    /// Takes the acks owed for a record. The caller sends each one or puts it back with [`Self::owe`].
+    pub fn take(&mut self, key: RecordKey) -> BTreeSet<(Ack, NodeId)> {
         let taken = self.owed.remove(&key).unwrap_or_default();
         self.awaited.remove(&key);
         self.len -= taken.len();
@@ -174,26 +174,26 @@ mod tests {
     use crate::model::record::tests::node;
     use crate::model::version::VersionId;
 
-    fn write(n: u8) -> (Written, RecordKey, Receipt) {
+    fn write(n: u8) -> (Written, RecordKey, Ack) {
         let blob = BlobId(uuid::Uuid::from_u128(u128::from(n)));
         let version = VersionId { stamp: crate::model::stamp::Stamp(u64::from(n)), origin: node(0) };
         let written = Written { blob, version, payload: None, replaced: false, copies: 1 };
-        (written, RecordKey { hash: KeyHash(u64::from(n)), blob }, Receipt { id: blob, version })
+        (written, RecordKey { hash: KeyHash(u64::from(n)), blob }, Ack { id: blob, version })
     }
 
     #[test]
-    fn a_node_counts_once_and_more_are_asked_while_receipts_are_missing() {
+    fn a_node_counts_once_and_more_are_asked_while_acks_are_missing() {
         let mut copies = Copies::default();
-        let (written, key, receipt) = write(1);
-        copies.wait(ClientCall(1), written, key, 3, Instant(0), Instant(0) + RECEIPT_TIMEOUT * 3);
+        let (written, key, ack) = write(1);
+        copies.wait(ClientCall(1), written, key, 3, Instant(0), Instant(0) + ACK_TIMEOUT * 3);
         assert_eq!(copies.due(Instant(0)).first().map(|ask| ask.count), Some(2));
         copies.on_asked(ClientCall(1), &[node(1), node(2)]);
         assert!(copies.due(Instant(0)).is_empty());
-        assert!(copies.on_receipt(node(1), receipt).is_empty());
-        assert!(copies.on_receipt(node(1), receipt).is_empty());
-        let again = copies.due(Instant(0) + RECEIPT_TIMEOUT);
+        assert!(copies.on_ack(node(1), ack).is_empty());
+        assert!(copies.on_ack(node(1), ack).is_empty());
+        let again = copies.due(Instant(0) + ACK_TIMEOUT);
         assert_eq!(again.first().map(|ask| (ask.count, ask.asked.len())), Some((1, 2)));
-        let done = copies.on_receipt(node(3), receipt);
+        let done = copies.on_ack(node(3), ack);
         assert_eq!(done.first().map(|(call, written)| (*call, written.copies)), Some((ClientCall(1), 3)));
         assert_eq!(copies.deadline(), None);
     }
@@ -201,9 +201,9 @@ mod tests {
     #[test]
     fn at_the_timeout_the_copies_so_far_are_told() {
         let mut copies = Copies::default();
-        let (written, key, receipt) = write(1);
+        let (written, key, ack) = write(1);
         copies.wait(ClientCall(1), written, key, 3, Instant(0), Instant(9));
-        copies.on_receipt(node(1), receipt);
+        copies.on_ack(node(1), ack);
         assert!(copies.on_deadline(Instant(8)).is_empty());
         assert_eq!(copies.on_deadline(Instant(9)).first().map(|(_, written)| written.copies), Some(2));
     }
@@ -211,9 +211,9 @@ mod tests {
     #[test]
     fn what_is_owed_is_bounded() {
         let mut owed = Owed::default();
-        let (_, key, receipt) = write(1);
+        let (_, key, ack) = write(1);
         for n in 0..MAX_OWED + 10 {
-            owed.owe(key, receipt, NodeId(uuid::Uuid::from_u128(n as u128)));
+            owed.owe(key, ack, NodeId(uuid::Uuid::from_u128(n as u128)));
         }
         owed.check();
         assert_eq!(owed.take(key).len(), MAX_OWED);

@@ -1,6 +1,6 @@
-//! The agenda: the payloads that a node has to review, and when.
+//! The repair queue: the payloads that a node has to check, and when.
 //!
-//! 1. A payload stays on it until a review finds nothing to do. The pause between its reviews grows.
+//! 1. A payload stays on it until a repair round finds nothing to do. The pause between its repair rounds grows.
 //! 2. After a change of the layout, a sweep goes through all payloads, a page at a time.
 //! 3. It lists at most [`MAX_LISTED`] payloads. A later sweep finds those that did not fit.
 
@@ -16,7 +16,7 @@ use crate::model::time::Instant;
 
 /// Most payloads listed: some megabytes.
 const MAX_LISTED: usize = 16_384;
-/// The pause before a first review. A guess: by then the keepers have a small upload.
+/// The pause before a first repair round. A guess: by then the keepers have a small upload.
 const FIRST_PAUSE: Duration = Duration::from_millis(400);
 /// The pause doubles so often.
 const DOUBLINGS: u32 = 5;
@@ -24,22 +24,22 @@ const DOUBLINGS: u32 = 5;
 const AFTER_OVERFLOW: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
-pub(super) struct Agenda {
-    /// How often each listed payload was reviewed.
-    reviews: BTreeMap<ContentHash, u32>,
-    /// The listed payloads that are not under review.
+pub(super) struct RepairQueue {
+    /// How often each listed payload was checked for repair.
+    attempts: BTreeMap<ContentHash, u32>,
+    /// The listed payloads that are not being repaired.
     due: Schedule<ContentHash>,
-    /// The listed payloads that had too few copies at their last review.
+    /// The listed payloads that had too few copies at their last repair round.
     short: BTreeSet<ContentHash>,
     /// The sweep under way continues after this payload.
     behind: Option<ContentHash>,
     next_sweep: Option<Instant>,
 }
 
-impl Agenda {
-    /// Something has happened to a payload, so it is reviewed soon.
+impl RepairQueue {
+    /// Something has happened to a payload, so it is checked for repair soon.
     pub(super) fn note(&mut self, hash: ContentHash, now: Instant) {
-        // Frequent writes of the same bytes must not postpone their review.
+        // Frequent writes of the same bytes must not postpone their repair round.
         let soon = now + FIRST_PAUSE;
         let at = self.due.remove(hash).map_or(soon, |due| due.min(soon));
         self.list(hash, 0, at);
@@ -52,26 +52,26 @@ impl Agenda {
 
     /// Lists a payload, unless it is listed.
     pub(super) fn include(&mut self, hash: ContentHash, now: Instant) {
-        if !self.reviews.contains_key(&hash) {
+        if !self.attempts.contains_key(&hash) {
             self.note(hash, now);
         }
     }
 
-    /// A review has left something to do. The pause is random, so that two nodes do not keep refusing each other.
+    /// A repair round has left something to do. The pause is random, so that two nodes do not keep refusing each other.
     pub(super) fn put_off(&mut self, hash: ContentHash, is_short: bool, now: Instant, rng: &mut ChaCha8Rng) {
-        let reviews = self.reviews(hash).unwrap_or(0);
-        let pause = FIRST_PAUSE * (1 << reviews.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
-        if self.list(hash, reviews.saturating_add(1), now + pause) && is_short {
+        let attempts = self.attempts(hash).unwrap_or(0);
+        let pause = FIRST_PAUSE * (1 << attempts.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
+        if self.list(hash, attempts.saturating_add(1), now + pause) && is_short {
             self.short.insert(hash);
         } else {
             self.short.remove(&hash);
         }
     }
 
-    fn list(&mut self, hash: ContentHash, reviews: u32, at: Instant) -> bool {
-        let fits = self.reviews.len() < MAX_LISTED || self.reviews.contains_key(&hash);
+    fn list(&mut self, hash: ContentHash, attempts: u32, at: Instant) -> bool {
+        let fits = self.attempts.len() < MAX_LISTED || self.attempts.contains_key(&hash);
         if fits {
-            self.reviews.insert(hash, reviews);
+            self.attempts.insert(hash, attempts);
             self.due.set(hash, at);
         } else {
             self.next_sweep.get_or_insert(at + AFTER_OVERFLOW);
@@ -79,20 +79,20 @@ impl Agenda {
         fits
     }
 
-    /// A review has found nothing to do. If the payload was noted meanwhile, it stays listed.
-    pub(super) fn settle(&mut self, hash: ContentHash) {
+    /// A repair round has found nothing to do. If the payload was noted meanwhile, it stays listed.
+    pub(super) fn finish(&mut self, hash: ContentHash) {
         self.short.remove(&hash);
         if !self.due.contains(hash) {
-            self.reviews.remove(&hash);
+            self.attempts.remove(&hash);
         }
     }
 
-    /// How often a payload was reviewed; `None` if it is not listed.
-    pub(super) fn reviews(&self, hash: ContentHash) -> Option<u32> {
-        self.reviews.get(&hash).copied()
+    /// How often a payload was checked for repair; `None` if it is not listed.
+    pub(super) fn attempts(&self, hash: ContentHash) -> Option<u32> {
+        self.attempts.get(&hash).copied()
     }
 
-    /// Takes payloads that are due. The caller settles each one or puts it off.
+    /// Takes payloads that are due. The caller finishes each one or puts it off.
     pub(super) fn take_due(&mut self, now: Instant, most: usize) -> BTreeSet<ContentHash> {
         std::iter::from_fn(|| self.due.pop_due(now)).take(most).collect()
     }
@@ -124,10 +124,10 @@ impl Agenda {
 
     /// How many payloads are listed, and how many of them have too few copies.
     pub(super) fn counts(&self) -> (usize, usize) {
-        (self.reviews.len(), self.short.len())
+        (self.attempts.len(), self.short.len())
     }
 
-    /// When the next review is due.
+    /// When the next repair round is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
         [self.behind.map(|_| Instant(0)), self.next_sweep, self.due.first()].into_iter().flatten().min()
     }
@@ -138,10 +138,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_note_does_not_postpone_a_review() {
-        let (mut agenda, hash) = (Agenda::default(), ContentHash::of(b"a"));
-        agenda.note(hash, Instant(0));
-        agenda.note(hash, Instant(0) + FIRST_PAUSE / 2);
-        assert_eq!(agenda.take_due(Instant(0) + FIRST_PAUSE, 1), [hash].into());
+    fn a_second_note_does_not_postpone_a_repair() {
+        let (mut repair_queue, hash) = (RepairQueue::default(), ContentHash::of(b"a"));
+        repair_queue.note(hash, Instant(0));
+        repair_queue.note(hash, Instant(0) + FIRST_PAUSE / 2);
+        assert_eq!(repair_queue.take_due(Instant(0) + FIRST_PAUSE, 1), [hash].into());
     }
 }
