@@ -10,7 +10,7 @@
 //! | [`replica`] | everything put together: delivery in one order, synchronisation, seats |
 //!
 //! Each machine can be built and run alone. [`message`] and [`epoch`] define the values that they share, [`disk`]
-//! defines what a node stores, and [`talk`] defines the calls between nodes. [`chain`] hashes the decided slots.
+//! defines what a node stores, and [`rpc`] defines the calls between nodes. [`chain`] hashes the decided slots.
 
 mod asking;
 pub mod causal;
@@ -19,13 +19,13 @@ pub mod conflict;
 mod delivery;
 pub mod disk;
 pub mod epoch;
-mod letters;
 #[cfg(feature = "testing")]
 pub mod memory;
 pub mod message;
 pub mod ordered;
+pub(crate) mod reconfiguration;
 pub mod replica;
-pub(crate) mod seats;
+pub mod rpc;
+mod send_queue;
 mod sending;
-pub mod talk;
 pub mod transaction;

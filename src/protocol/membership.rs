@@ -45,8 +45,8 @@ use self::live::Live;
 use self::retry::FIRST_PAUSE;
 use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
+use crate::history::reconfiguration::VOTER_GRACE;
 use crate::history::replica::Network;
-use crate::history::seats::VOTER_GRACE;
 use crate::io::ForgetError;
 use crate::model::admission::{Credentials, Expulsion, Scope};
 use crate::model::calls::Target;
@@ -60,7 +60,7 @@ use crate::planted::{Bug, is_planted};
 /// How often a node calls a member that it suspects from its own experience.
 const CALL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a member that is believed dead and still speaks is told so.
-const TELLING_INTERVAL: Duration = Duration::from_secs(1);
+const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// When fingerprints differ, nodes exchange the claims that changed no longer ago than this.
 pub const RECENT: Duration = Duration::from_secs(60);
 /// If lists still differ after so many exchanges of recent changes in a row, with any peers, whole lists are exchanged.
@@ -414,7 +414,7 @@ impl Membership {
                 Heard::Recovered(Some(suspicion).filter(|_| same_generation))
             }
             MemberState::Dead | MemberState::Left | MemberState::Forgotten => {
-                let told = peer.told.is_some_and(|at| now.since(at) < TELLING_INTERVAL);
+                let told = peer.told.is_some_and(|at| now.since(at) < NOTICE_INTERVAL);
                 let mistaken = same_generation && !told;
                 if mistaken {
                     peer.told = Some(now);

@@ -55,7 +55,7 @@ use crate::model::member::{Member, MemberState};
 use crate::model::schedule::Schedule;
 use crate::model::stamp::HybridClock;
 use crate::model::time::{Instant, Now};
-use crate::node::history::Telling;
+use crate::node::history::HistoryClients;
 use crate::placement::Placement;
 use crate::placement::acks::{Copies, Owed};
 use crate::placement::transfer::Transfers;
@@ -206,7 +206,7 @@ pub struct Node<S> {
     ledger: Ledger,
     history: Replica,
     /// Persists and clients' answers that follow from the history and are not finished.
-    telling: Telling,
+    history_clients: HistoryClients,
     /// See [`Config::standalone`].
     standalone: bool,
     cas: Cas,
@@ -291,8 +291,12 @@ impl<S: Store> Node<S> {
         members.retain(|member| config.papers.is_none() == member.proof.is_none());
         Ok(Self {
             history: Replica::new(me.id, config.voters, store.history(), now.instant)?,
-            telling: Telling::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
-            // With fewer seats, two founders could each be a majority of their own.
+            history_clients: HistoryClients::new(
+                config.found && me.may_vote(),
+                config.bootstraps.is_empty() && introduced.is_empty(),
+                now.instant,
+            ),
+            // With fewer voters, two founders could each be a majority of their own.
             standalone: config.standalone && config.voters >= 3,
             cas: Cas::default(),
             visibility: Visibility::default(),
@@ -408,7 +412,7 @@ impl<S: Store> Node<S> {
         }
         let timers = [
             self.history.deadline(),
-            self.telling.deadline(),
+            self.history_clients.deadline(),
             self.cas.deadline(),
             self.visibility.deadline(),
             self.showings.first().map(|showing| showing.until),
@@ -499,7 +503,7 @@ impl<S: Store> Node<S> {
 
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
     fn end(&mut self, error: StoreError, told: Output, out: &mut Outbox) {
-        self.telling.stop(&error, matches!(told, Output::IdentityTaken(_)), out);
+        self.history_clients.stop(&error, matches!(told, Output::IdentityTaken(_)), out);
         for (persist_id, after) in std::mem::take(&mut self.after) {
             after.fail(&error, out);
             self.placement.on_persist_failed(persist_id, out);

@@ -73,8 +73,8 @@ bugs! {
     LearnerCounted = "learner-counted",
     /// A node treats a call of another history as one of its own.
     HistoriesMerged = "histories-merged",
-    /// An epoch is changed before it is settled.
-    UnsettledEpoch = "unsettled-epoch",
+    /// An epoch is changed before it is sealed.
+    UnsealedEpoch = "unsealed-epoch",
     /// Acknowledgements of one epoch count for a majority of another.
     OldEpochCounted = "old-epoch-counted",
     /// A coordinator goes on in a new epoch without a Start.

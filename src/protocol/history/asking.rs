@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::history::epoch::Epoch;
-use crate::history::talk::{Ask, Known, UpdateMe};
+use crate::history::rpc::{Ask, Known, UpdateMe};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 

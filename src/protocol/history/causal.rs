@@ -28,7 +28,7 @@
 //! pending, nothing is sent.
 
 mod early;
-mod retelling;
+mod retransmission;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -44,7 +44,7 @@ use crate::planted::{Bug, is_planted};
 use early::{Before, Early};
 
 /// How often a pending message is retransmitted to voters that have not acknowledged it.
-pub const RETELLING: Duration = Duration::from_secs(1);
+pub const RETRANSMISSION: Duration = Duration::from_secs(1);
 /// How often a node checks whether it has to retransmit anything.
 const LOOKING: Duration = Duration::from_millis(250);
 /// Most messages pending here. Half of the places are for this node's clients; when these are full, clients are
@@ -143,7 +143,7 @@ struct PendingMessage {
 
 impl PendingMessage {
     fn is_due(&self, now: Instant) -> bool {
-        self.told.is_none_or(|told| now.since(told) >= RETELLING)
+        self.told.is_none_or(|told| now.since(told) >= RETRANSMISSION)
     }
 }
 

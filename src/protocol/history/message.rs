@@ -40,7 +40,7 @@ pub enum Channel {
 }
 
 impl Channel {
-    fn letter(self) -> char {
+    fn news(self) -> char {
         match self {
             Self::Causal => 'c',
             Self::Ordered => 'o',
@@ -61,7 +61,7 @@ pub struct MessageId {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}.{}", self.channel.letter(), self.sequence, self.origin)
+        write!(f, "{}{}.{}", self.channel.news(), self.sequence, self.origin)
     }
 }
 

@@ -29,7 +29,7 @@
 //! passes a function that checks this ([`Ready`]).
 
 mod coordinating;
-mod guests;
+mod forwarded;
 mod steps;
 mod voting;
 
@@ -49,7 +49,7 @@ use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
 use coordinating::{Coordinator, Phase};
-use guests::Guests;
+use forwarded::Forwarded;
 pub use steps::{Accepted, Ballot, Batch, Entry, Step, Vote, takes_its_place};
 
 /// Most messages of one batch.
@@ -127,8 +127,8 @@ pub struct Ordered {
     /// Messages that wait for a place in the order; at most twice [`MAX_WAITING`].
     waiting: BTreeMap<MessageId, Message>,
     /// Those of them that other nodes handed over.
-    guests: Guests,
-    /// The epoch to propose next. It is set when the present epoch is settled.
+    forwarded: Forwarded,
+    /// The epoch to propose next. It is set when the present epoch is sealed.
     wish: Option<Epoch>,
     coordinator: Option<Coordinator>,
     /// The greatest ballot heard of.
@@ -176,7 +176,7 @@ impl Ordered {
             committed: None,
             ordered,
             waiting: BTreeMap::new(),
-            guests: Guests::default(),
+            forwarded: Forwarded::default(),
             wish: None,
             coordinator: None,
             followed: None,
@@ -289,7 +289,7 @@ impl Ordered {
     pub fn on_message(&mut self, message: Message, now: Instant) {
         if !self.is_ordered(message.id) {
             if let Some(guest) = self.waiting.get(&message.id) {
-                self.guests.remove(guest);
+                self.forwarded.remove(guest);
             }
             self.wait(message, now);
         }
@@ -297,7 +297,7 @@ impl Ordered {
 
     /// A message that `from` handed over is to be ordered. Returns whether there is room for it.
     pub(super) fn on_guest(&mut self, from: NodeId, message: Message, now: Instant) -> bool {
-        let is_own = self.waiting.contains_key(&message.id) && !self.guests.has(message.id);
+        let is_own = self.waiting.contains_key(&message.id) && !self.forwarded.has(message.id);
         if is_own || self.is_ordered(message.id) {
             return true;
         }
@@ -305,7 +305,7 @@ impl Ordered {
         if from == message.id.origin && self.waiting.get(&message.id).is_some_and(|held| *held != message) {
             self.drop_waiting(message.id);
         }
-        let has_place = self.guests.on_came(from, &message, now);
+        let has_place = self.forwarded.on_came(from, &message, now);
         if has_place && !self.waiting.contains_key(&message.id) {
             self.wait(message, now);
         }
@@ -328,11 +328,11 @@ impl Ordered {
     fn drop_waiting(&mut self, id: MessageId) {
         self.handed.remove(&id);
         if let Some(message) = self.waiting.remove(&id) {
-            self.guests.remove(&message);
+            self.forwarded.remove(&message);
         }
     }
 
-    /// This epoch is settled, so `next` may follow. Only a coordinator proposes it.
+    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it.
     pub fn wish(&mut self, next: Epoch) {
         self.wish = Some(next).filter(|next| self.epoch.may_become(next));
     }
@@ -421,7 +421,7 @@ impl Ordered {
         let ballot = self.ballot_at.or(Some(self.heard)).filter(|_| waits && self.may_start());
         let hand_over = self.hand_over_at.filter(|_| waits && !self.waiting.is_empty());
         let untold = self.coordinator.as_ref().and_then(|coordinator| coordinator.untold).map(|(_, until)| until);
-        [busy, untold, ballot, hand_over, self.participates_until, self.guests.deadline()].into_iter().flatten().min()
+        [busy, untold, ballot, hand_over, self.participates_until, self.forwarded.deadline()].into_iter().flatten().min()
     }
 
     /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this node
@@ -439,7 +439,7 @@ impl Ordered {
         if self.coordinator.as_ref().and_then(|coordinator| coordinator.untold).is_some_and(|(_, until)| until <= now) {
             self.tell_commit(out);
         }
-        self.guests.gone(now).into_iter().for_each(|id| self.drop_waiting(id));
+        self.forwarded.gone(now).into_iter().for_each(|id| self.drop_waiting(id));
         if self.participates_until.is_some_and(|until| until <= now) {
             self.participates_until = None;
             self.transaction.on_timeout(Line::Participant, now);
@@ -491,8 +491,9 @@ impl Ordered {
             bytes += message.length();
             before <= BATCH_BUDGET
         };
-        let due =
-            |message: &&Message| self.guests.goes_on(message.id) && self.handed.get(&message.id).is_none_or(|at| now.since(*at) >= SILENCE);
+        let due = |message: &&Message| {
+            self.forwarded.goes_on(message.id) && self.handed.get(&message.id).is_none_or(|at| now.since(*at) >= SILENCE)
+        };
         let messages: Vec<Message> = self.waiting.values().filter(due).take(MAX_BATCH).take_while(fits).cloned().collect();
         if messages.is_empty() {
             return;
@@ -520,7 +521,7 @@ impl Ordered {
     pub fn check(&self) {
         assert!(self.waiting.len() <= 2 * MAX_WAITING, "bounded");
         assert!(self.handed.keys().all(|id| self.waiting.contains_key(id)), "only what waits was handed over");
-        self.guests.check(&self.waiting);
+        self.forwarded.check(&self.waiting);
         assert!(self.accepted.keys().all(|slot| *slot > self.decided), "what is decided is no longer open");
         assert!(self.promised <= self.seen, "what was promised was heard of");
         if let Some(coordinator) = &self.coordinator {

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | [`Causal`], [`Ordered`] | the channels |
 //! | [`Delivery`] | merges both into one order at this node |
-//! | [`Letters`] | collects the news for each node |
+//! | [`SendQueue`] | collects the news for each node |
 //! | [`Asking`], [`Sending`] | fetch and send missing history |
-//! | [`Seats`] | decides who votes next |
+//! | [`Reconfiguration`] | decides who votes next |
 //! | [`Forks`] | notices nodes that have another batch in a slot |
 //!
 //! What must hold:
@@ -16,21 +16,21 @@
 //! 3. A node leaves a history for another one only if it knows of nothing that was decided or delivered in it, or if an
 //!    operator says so.
 //! 4. After a start a node is silent until it is synchronised: it does not vote, and it withholds its clients'
-//!    messages. See [`speaking`].
+//!    messages. See [`fence`].
 //! 5. Everything that follows from a change of the durable state waits for the disk. Persists are reported in their
 //!    order.
 //! 6. A client learns the place of its message before the delivery is durable only if the disk has the slot's batch.
 //!    After a crash, causal messages come after that slot. See [`answered`].
 
 mod catching_up;
+mod fence;
 mod forks;
-mod hearing;
+mod inbound;
 mod joining;
 mod names;
 mod readers;
 mod routing;
-mod seating;
-mod speaking;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -44,26 +44,26 @@ use crate::history::chain::{Fork, Link};
 use crate::history::delivery::Delivery;
 use crate::history::disk::{Founding, HistoryChange, HistoryStore, Order, Owner, Place, Remembered};
 use crate::history::epoch::Epoch;
-use crate::history::letters::Letters;
 use crate::history::message::{Body, Channel, Message, MessageId};
 use crate::history::ordered::{self, Batch, Ordered};
-use crate::history::seats::Seats;
+use crate::history::reconfiguration::Reconfiguration;
+use crate::history::rpc::{Ask, Head, HistoryAnswer, HistoryCall, Holdings};
+use crate::history::send_queue::SendQueue;
 use crate::history::sending::Sending;
-use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall, Holdings};
 use crate::history::transaction::Transaction;
 use crate::model::calls::PeerCall;
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::first_eight;
 use crate::model::time::{Instant, Now};
+use fence::Speech;
 use forks::Forks;
 use names::MessageNames;
-use speaking::Speech;
 
 /// How many other nodes a node passes a rumor to.
 pub const FAN_OUT: usize = 4;
 /// If there are at most this many other nodes, a voter itself tells all of them what it has. If there are more, they
-/// hear it as a rumor. With seven voters, each node then gets as many letters as with a rumor of the message and one of
+/// hear it as a rumor. With seven voters, each node then gets as many calls as with a rumor of the message and one of
 /// its delivery.
 pub const TOLD_DIRECTLY: usize = 32;
 /// How many members besides the voters a node asks how far they are when it synchronises.
@@ -80,7 +80,7 @@ pub trait Network {
     /// Whether that node is believed alive.
     fn is_live(&self, node: NodeId) -> bool;
 
-    /// After what silence a voter loses its seat though nobody takes it: an operator said that it will not come back.
+    /// After what silence a voter loses its vote though nobody takes it: an operator said that it will not come back.
     /// `None` for all others.
     fn vacated_after(&self, node: NodeId) -> Option<Duration>;
 
@@ -129,8 +129,8 @@ pub enum Full {
 /// What a call was about. The caller returns it with the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asked {
-    /// A letter.
-    Letter,
+    /// Messages and slots from the send queue.
+    News,
     /// A coordinator's step.
     Step,
     /// Messages handed over.
@@ -139,8 +139,8 @@ pub enum Asked {
     Versions(SessionId),
     /// A page.
     Page(SessionId),
-    /// A request for a seat.
-    Seat,
+    /// A request to become a voter.
+    Promote,
     /// What a voter has, in that epoch.
     Holdings(u64),
     /// A link of the chain. The answer must leave at most this many slots in question.
@@ -198,10 +198,10 @@ pub struct Replica {
     causal: Causal,
     ordered: Ordered,
     delivery: Delivery,
-    letters: Letters,
+    send_queue: SendQueue,
     asking: Asking,
     sending: Sending,
-    seats: Seats,
+    reconfiguration: Reconfiguration,
     forks: Forks,
     /// The names of this node's ordered messages.
     names: MessageNames,
@@ -215,17 +215,17 @@ pub struct Replica {
     /// When each origin's last message was delivered here, for the origins of the last minute.
     lately: BTreeMap<NodeId, Instant>,
     seek_at: Instant,
-    /// The voter to ask for a seat.
+    /// The voter to ask to become a voter.
     usher: Option<NodeId>,
-    /// The epoch in which this node gives up its seat.
+    /// The epoch in which this node gives up its vote.
     retires: Option<u64>,
     /// Voters of the first epoch that were heard to belong to another history.
     gone_over: BTreeSet<NodeId>,
 }
 
 impl Replica {
-    /// A node with what its disk remembers. It adds no voter when `seats` nodes vote.
-    pub fn new(me: NodeId, seats: usize, store: &dyn HistoryStore, now: Instant) -> Result<Self, StoreError> {
+    /// A node with what its disk remembers. It adds no voter when `max_voters` nodes vote.
+    pub fn new(me: NodeId, max_voters: usize, store: &dyn HistoryStore, now: Instant) -> Result<Self, StoreError> {
         let remembered = store.remembered()?;
         let mut decided = VecDeque::new();
         while let Some((slot, batch)) = store.slots(remembered.slot + 1 + decided.len() as u64, 1)?.pop() {
@@ -236,7 +236,7 @@ impl Replica {
         for message in decided.iter().flat_map(|(_, batch)| batch.messages()) {
             ordered::takes_its_place(&mut ordered, message);
         }
-        let owner = speaking::owner(me, &remembered);
+        let owner = fence::owner(me, &remembered);
         let (speech, kept) = Speech::new(me, &remembered);
         let (kept_ordered, kept_causal): (Vec<Message>, Vec<Message>) =
             kept.into_iter().partition(|message| message.id.channel == Channel::Ordered);
@@ -258,10 +258,10 @@ impl Replica {
             forks: Forks::new(store.link(remembered.decided)?.unwrap_or(Link::START)),
             delivery: Delivery::new(&remembered, decided),
             ordered: Ordered::new(me, epoch, Remembered { ordered, ..remembered }, now),
-            letters: Letters::default(),
+            send_queue: SendQueue::default(),
             asking,
             sending: Sending::default(),
-            seats: Seats::new(seats),
+            reconfiguration: Reconfiguration::new(max_voters),
             disk: VecDeque::new(),
             lately: BTreeMap::new(),
             seek_at: now,
@@ -452,10 +452,10 @@ impl Replica {
             Some(Then::Holdings(Some(call), holdings)) => out.push(Effect::Answer(call, HistoryAnswer::Holdings(holdings))),
             Some(Then::Holdings(None, holdings)) => {
                 let epoch = self.causal.epoch().clone();
-                self.seats.on_holdings(&epoch, self.me, holdings);
+                self.reconfiguration.on_holdings(&epoch, self.me, holdings);
             }
             Some(Then::Join(founding, renamed)) => {
-                *self = Self::new(self.me, self.seats.count(), world.store, world.now.instant)?;
+                *self = Self::new(self.me, self.reconfiguration.count(), world.store, world.now.instant)?;
                 self.names.leave_none_out();
                 let accepted: Vec<MessageId> = renamed.values().copied().collect();
                 out.push(Effect::Renamed(renamed));
@@ -495,7 +495,7 @@ impl Replica {
         }
         self.route_ordered(world, effects, out);
         self.advance(world, out);
-        self.take_seats(world, out);
+        self.reconfigure(world, out);
         self.advance(world, out);
     }
 
@@ -505,7 +505,7 @@ impl Replica {
         }
     }
 
-    /// Does what has become possible: delivers slots, proposes batches, asks for missing history, sends letters.
+    /// Does what has become possible: delivers slots, proposes batches, asks for missing history, sends calls.
     fn advance(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         if self.joining {
             return;
@@ -524,8 +524,8 @@ impl Replica {
         self.ask_for_more(world, out);
         self.end_silence(world, out);
         if self.founding.is_some() {
-            for (node, letter) in self.letters.due() {
-                self.ask(node, Ask::Tell(letter), Asked::Letter, out);
+            for (node, news) in self.send_queue.due() {
+                self.ask(node, Ask::Tell(news), Asked::News, out);
             }
         }
     }
@@ -535,10 +535,10 @@ impl Replica {
         self.causal.check();
         self.ordered.check();
         self.delivery.check();
-        self.letters.check();
+        self.send_queue.check();
         self.asking.check();
         self.sending.check();
-        self.seats.check();
+        self.reconfiguration.check();
         assert_eq!(self.forks.last.slot, self.ordered.decided(), "every decided slot is in the chain");
         assert!(self.founding.is_some() || self.delivery.index() == 0, "without a history nothing is delivered");
     }

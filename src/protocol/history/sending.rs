@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::history::disk::{HistoryStore, Place};
 use crate::history::message::{Channel, MessageId};
-use crate::history::talk::{MAX_PIECES, PAGE_BUDGET, Piece, Update, UpdateMe};
+use crate::history::rpc::{MAX_PIECES, PAGE_BUDGET, Piece, Update, UpdateMe};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;

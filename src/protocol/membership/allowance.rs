@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::history::talk::Ask;
+use crate::history::rpc::Ask;
 use crate::model::owner::OwnerId;
 use crate::model::time::Instant;
 use crate::wire::{Kind, Request};

@@ -46,7 +46,7 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         if self.may_found_unasked() {
-            self.telling.found_at(now.instant);
+            self.history_clients.found_at(now.instant);
         }
         self.with_cas(now, out, |cas, cx| cas.propose_writes(cx))
     }

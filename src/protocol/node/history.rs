@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::history::disk::{Founding, HistoryChange};
 use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{Asked, Effect, Replica, World};
-use crate::history::talk::{Ask, Head, HistoryAnswer, HistoryCall};
+use crate::history::rpc::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::io::{AdoptError, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayError, Standing};
 use crate::model::calls::{ClientCall, PeerCall, PersistId};
 use crate::model::error::StoreError;
@@ -26,7 +26,7 @@ use crate::wire::{Answer, Request};
 
 /// If a node hears from no other node for this long, it asks for what it missed when it hears from one again.
 const SILENCE: Duration = Duration::from_secs(12);
-/// A node that is about to stop spends at most this long on giving up its seat.
+/// A node that is about to stop spends at most this long on giving up its vote.
 const RETIREMENT: Duration = Duration::from_secs(3);
 /// How long a node that is to found a history waits to meet nodes that can vote with it.
 const COMPANY: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ struct WaitingClient {
 
 /// Persists and clients' answers that follow from the history and are not finished.
 #[derive(Debug, Default)]
-pub(super) struct Telling {
+pub(super) struct HistoryClients {
     /// Set if this node is to found a history: until when it waits for other voters.
     founds: Option<Instant>,
     changes: Vec<HistoryChange>,
@@ -66,14 +66,14 @@ pub(super) struct Telling {
     /// Messages that clients send while the node joins a history. The node accepts them when it has joined.
     held: VecDeque<(ClientCall, Say)>,
     adopting: Option<ClientCall>,
-    /// The client that waits until this node has given up its seat, and until when it waits.
+    /// The client that waits until this node has given up its vote, and until when it waits.
     retiring: Option<(ClientCall, Instant)>,
     /// Other histories, and when this node last met a node of each.
     apart: BTreeMap<uuid::Uuid, (Founding, Instant)>,
     heard: Instant,
 }
 
-impl Telling {
+impl HistoryClients {
     /// `founds` says whether this node is to found a history, and `alone` whether it knows no way to another node.
     pub(super) fn new(founds: bool, alone: bool, now: Instant) -> Self {
         let founds = founds.then_some(if alone { now } else { now + COMPANY });
@@ -144,9 +144,9 @@ impl<S: Store> Node<S> {
     fn perform_effect(&mut self, now: Now, effect: Effect, out: &mut Outbox) {
         match effect {
             Effect::Persist(changes) => {
-                self.telling.urgent |= changes.iter().any(|change| self.telling.is_awaited(change));
-                self.telling.changes.extend(changes);
-                self.telling.persists += 1;
+                self.history_clients.urgent |= changes.iter().any(|change| self.history_clients.is_awaited(change));
+                self.history_clients.changes.extend(changes);
+                self.history_clients.persists += 1;
             }
             Effect::Call(node, call, asked) => {
                 match self.membership.target(node).filter(|_| !self.leaving && self.is_of_use(node, &call.ask)) {
@@ -160,8 +160,9 @@ impl<S: Store> Node<S> {
                 out.push(Output::Answer(call, answer));
             }
             Effect::Renamed(names) => {
-                let waiting = std::mem::take(&mut self.telling.waiting);
-                self.telling.waiting = waiting.into_iter().map(|(id, client)| (names.get(&id).map_or(id, |id| *id), client)).collect();
+                let waiting = std::mem::take(&mut self.history_clients.waiting);
+                self.history_clients.waiting =
+                    waiting.into_iter().map(|(id, client)| (names.get(&id).map_or(id, |id| *id), client)).collect();
             }
             Effect::Accepted(id) => {
                 self.cas.on_saved(id, now.instant, out);
@@ -170,10 +171,10 @@ impl<S: Store> Node<S> {
             // A core that gives up its key no longer writes decisions, so it does not report them either.
             Effect::Ordered(..) if self.renounced.is_some() => {}
             Effect::Ordered(id, order) => {
-                if self.telling.waiting.get(&id).is_some_and(|waiting| waiting.durable)
+                if self.history_clients.waiting.get(&id).is_some_and(|waiting| waiting.durable)
                     && let Some(call) = self.waits_no_more(id)
                 {
-                    self.telling.told.push((call, Said { id, standing: Standing::Ordered(order) }));
+                    self.history_clients.told.push((call, Said { id, standing: Standing::Ordered(order) }));
                 }
             }
             Effect::Delivered(place) => {
@@ -186,13 +187,13 @@ impl<S: Store> Node<S> {
                 self.unanswered.clear();
                 self.cas.abandon(out);
                 out.push(Output::Event(Event::HistoryJoined(founding)));
-                self.telling.apart.remove(&founding.id);
-                let adopting = self.telling.adopting.take();
+                self.history_clients.apart.remove(&founding.id);
+                let adopting = self.history_clients.adopting.take();
                 out.extend(adopting.map(|call| Output::Reply(call, Reply::AdoptHistory(Ok(founding)))));
             }
             Effect::Forked(fork) => out.push(Output::Event(Event::HistoryForked(fork))),
             Effect::Apart(node, founding) => {
-                let apart = &mut self.telling.apart;
+                let apart = &mut self.history_clients.apart;
                 if (apart.len() < MAX_APART || apart.contains_key(&founding.id))
                     && apart.insert(founding.id, (founding, now.instant)).is_none()
                 {
@@ -207,31 +208,31 @@ impl<S: Store> Node<S> {
         !self.membership.speaks_for_history(node) && !is_planted(Bug::ReaderBelieved)
     }
 
-    /// Whether to make a call. A reader is told news and asked nothing, and it gets no seat.
+    /// Whether to make a call. A reader is told news and asked nothing, and it gets no vote.
     fn is_of_use(&self, node: NodeId, ask: &Ask) -> bool {
-        let is_vain = matches!(ask, Ask::Seat(_)) && !self.membership.me().may_vote();
+        let is_vain = matches!(ask, Ask::Promote(_)) && !self.membership.me().may_vote();
         self.membership.owner_of(node).is_some() && (matches!(ask, Ask::Tell(_)) || !self.is_reader(node) && !is_vain)
     }
 
-    /// Gives up this node's seat if the others are better off without it, and answers that client when this is done.
+    /// Gives up this node's vote if the others are better off without it, and answers that client when this is done.
     pub(super) fn retire(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
         self.with_history(now, out, |replica, world, _| replica.retire(world));
-        self.telling.retiring = Some((call, now.instant + RETIREMENT));
+        self.history_clients.retiring = Some((call, now.instant + RETIREMENT));
     }
 
     /// Clients that wait for a delivery get an answer as soon as their message is durable, now or later.
     pub(super) fn conclude_sayings(&mut self, out: &mut Outbox) {
-        for (_, id) in std::mem::take(&mut self.telling.ends) {
+        for (_, id) in std::mem::take(&mut self.history_clients.ends) {
             self.tell_client(id, Standing::Pending, out);
         }
-        self.telling.waiting.values_mut().for_each(|waiting| waiting.until = None);
+        self.history_clients.waiting.values_mut().for_each(|waiting| waiting.until = None);
     }
 
     fn on_accepted(&mut self, id: MessageId, out: &mut Outbox) {
-        let Some(waiting) = self.telling.waiting.get_mut(&id) else { return };
+        let Some(waiting) = self.history_clients.waiting.get_mut(&id) else { return };
         waiting.durable = true;
         match waiting.until {
-            Some(until) => drop(self.telling.ends.insert((until, id))),
+            Some(until) => drop(self.history_clients.ends.insert((until, id))),
             None => self.tell_client(id, Standing::Pending, out),
         }
     }
@@ -243,9 +244,9 @@ impl<S: Store> Node<S> {
 
     /// Ends the wait for that message. Returns the client that waited and must get an answer.
     fn waits_no_more(&mut self, id: MessageId) -> Option<ClientCall> {
-        let waiting = self.telling.waiting.remove(&id)?;
+        let waiting = self.history_clients.waiting.remove(&id)?;
         if let Some(until) = waiting.until {
-            self.telling.ends.remove(&(until, id));
+            self.history_clients.ends.remove(&(until, id));
         }
         Some(waiting.call)
     }
@@ -254,8 +255,8 @@ impl<S: Store> Node<S> {
         if say.media_type == INTERNAL_MEDIA_TYPE {
             return out.push(Output::Reply(call, Reply::Say(Err(SayError::Reserved))));
         }
-        if self.history.is_joining() && self.telling.held.len() < MAX_HELD {
-            self.telling.held.push_back((call, say));
+        if self.history.is_joining() && self.history_clients.held.len() < MAX_HELD {
+            self.history_clients.held.push_back((call, say));
             return;
         }
         let Say { channel, media_type, body, wait } = say;
@@ -264,8 +265,8 @@ impl<S: Store> Node<S> {
         let until = wait.filter(|_| !self.concluding).map(|wait| now.instant + wait);
         match self.with_history(now, out, |replica, world, out| replica.on_local(world, channel, media_type, body, out)) {
             Ok(id) => {
-                self.telling.urgent |= until.is_none() || !self.history.is_told(id);
-                self.telling.waiting.insert(id, WaitingClient { call, until, durable: false });
+                self.history_clients.urgent |= until.is_none() || !self.history.is_told(id);
+                self.history_clients.waiting.insert(id, WaitingClient { call, until, durable: false });
             }
             Err(full) => out.push(Output::Reply(call, Reply::Say(Err(SayError::Full(full))))),
         }
@@ -273,7 +274,7 @@ impl<S: Store> Node<S> {
 
     /// The replica has received a conditional write, for which a client waits.
     pub(super) fn on_appended(&mut self, now: Now, effects: Vec<Effect>, out: &mut Outbox) {
-        self.telling.urgent = true;
+        self.history_clients.urgent = true;
         effects.into_iter().for_each(|effect| self.perform_effect(now, effect, out));
     }
 
@@ -282,8 +283,8 @@ impl<S: Store> Node<S> {
             AdoptError::Current
         } else if self.history.has_left(id) {
             AdoptError::Left
-        } else if let Some(founding) = self.telling.apart.get(&id).map(|(founding, _)| *founding) {
-            self.telling.adopting = Some(call);
+        } else if let Some(founding) = self.history_clients.apart.get(&id).map(|(founding, _)| *founding) {
+            self.history_clients.adopting = Some(call);
             return self.with_history(now, out, |replica, _, out| replica.adopt(founding, out));
         } else {
             AdoptError::Unknown
@@ -338,11 +339,11 @@ impl<S: Store> Node<S> {
 
     pub(super) fn on_history_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Outbox) -> Result<(), StoreError> {
         // Persists become durable in order, even if the reports arrive in another order.
-        while let Some((_, persists)) = self.telling.under_way.pop_front_if(|(earlier, _)| *earlier <= persist_id) {
+        while let Some((_, persists)) = self.history_clients.under_way.pop_front_if(|(earlier, _)| *earlier <= persist_id) {
             self.with_history(now, out, |replica, world, out| replica.on_persisted(world, persists, out))?;
         }
         while !self.history.is_joining()
-            && let Some((call, say)) = self.telling.held.pop_front()
+            && let Some((call, say)) = self.history_clients.held.pop_front()
         {
             self.on_say(now, call, say, out);
         }
@@ -351,25 +352,25 @@ impl<S: Store> Node<S> {
 
     /// This node heard from another node.
     pub(super) fn on_heard_of_history(&mut self, now: Now) {
-        if now.instant.since(self.telling.heard) > SILENCE {
+        if now.instant.since(self.history_clients.heard) > SILENCE {
             self.history.on_silence_ended(now.instant);
         }
-        self.telling.heard = now.instant;
+        self.history_clients.heard = now.instant;
     }
 
     /// A bootstrap node names this node the founder.
     pub(super) fn on_named(&mut self, now: Instant) {
         if self.membership.me().may_vote() {
-            self.telling.found_at(now + COMPANY);
+            self.history_clients.found_at(now + COMPANY);
         }
     }
 
     /// Does what has become due for the history.
     pub(super) fn keep_history(&mut self, now: Now, out: &mut Outbox) {
-        if let Some(until) = self.telling.founds
+        if let Some(until) = self.history_clients.founds
             && self.with_history(now, out, |replica, world, out| replica.found(world, until, out))
         {
-            self.telling.founds = None;
+            self.history_clients.founds = None;
         }
         if self.history.deadline().is_some_and(|at| at <= now.instant) {
             self.with_history(now, out, |replica, world, out| replica.on_deadline(world, out));
@@ -378,32 +379,32 @@ impl<S: Store> Node<S> {
         while let Some((node, asked)) = self.unanswered.pop() {
             self.with_history(now, out, |replica, world, out| replica.on_answer(world, node, asked, None, out));
         }
-        while let Some((at, id)) = self.telling.ends.first().copied().filter(|(at, _)| *at <= now.instant) {
-            self.telling.ends.remove(&(at, id));
+        while let Some((at, id)) = self.history_clients.ends.first().copied().filter(|(at, _)| *at <= now.instant) {
+            self.history_clients.ends.remove(&(at, id));
             self.tell_client(id, Standing::Pending, out);
         }
         let is_over = |(_, until): &mut (ClientCall, Instant)| *until <= now.instant || !self.history.is_retiring();
-        out.extend(self.telling.retiring.take_if(is_over).map(|(call, _)| Output::Reply(call, Reply::Concluded)));
+        out.extend(self.history_clients.retiring.take_if(is_over).map(|(call, _)| Output::Reply(call, Reply::Concluded)));
     }
 
     /// Persists everything that the current input changed in the history.
     pub(super) fn write_history(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        let (persists, urgent) = (std::mem::take(&mut self.telling.persists), std::mem::take(&mut self.telling.urgent));
+        let (persists, urgent) = (std::mem::take(&mut self.history_clients.persists), std::mem::take(&mut self.history_clients.urgent));
         if self.renounced.is_some() {
             // This core gives up its key, so its last changes are dropped and never reported. The next core begins with
             // what the disk has.
-            self.telling.changes.clear();
+            self.history_clients.changes.clear();
         } else if persists > 0 {
-            let history = std::mem::take(&mut self.telling.changes);
+            let history = std::mem::take(&mut self.history_clients.changes);
             let may_wait = !urgent && history.iter().all(HistoryChange::may_wait);
             let persist_id = PersistId(self.ids.next());
             let mut persist = Persist { id: persist_id, history, may_wait, ..Persist::default() };
             self.with_cas(now, out, |cas, cx| cas.decide_delivered(cx, &mut persist))?;
             self.after.insert(persist_id, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });
             out.push(Output::Persist(persist));
-            self.telling.under_way.push_back((persist_id, persists));
+            self.history_clients.under_way.push_back((persist_id, persists));
         }
-        self.telling.tell(out);
+        self.history_clients.tell(out);
         Ok(())
     }
 
@@ -412,7 +413,7 @@ impl<S: Store> Node<S> {
         let (pages_fetched, pages_sent) = history.pages();
         HistoryStatus {
             founding: history.founding(),
-            apart: self.telling.apart.values().filter(|(_, met)| now.instant < *met + MET).map(|(founding, _)| *founding).collect(),
+            apart: self.history_clients.apart.values().filter(|(_, met)| now.instant < *met + MET).map(|(founding, _)| *founding).collect(),
             forks: history.forks(&self.membership),
             epoch: history.epoch().clone(),
             coordinator: history.coordinator(),

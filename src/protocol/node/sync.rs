@@ -483,9 +483,9 @@ impl<S: Store> Node<S> {
         }
         // From 0.9 to 1.1 of the interval, so that nodes started together do not stay in step.
         let thousandths = self.rng.random_range(900..1100_u32);
-        let interval = if self.telling.wants_company() { EXCHANGE_INTERVAL / 10 } else { EXCHANGE_INTERVAL };
+        let interval = if self.history_clients.wants_company() { EXCHANGE_INTERVAL / 10 } else { EXCHANGE_INTERVAL };
         self.next_exchange = now.instant + interval * thousandths / 1000;
-        if self.telling.wants_company() {
+        if self.history_clients.wants_company() {
             // As long as fewer than two are met, one of these is a stranger.
             self.membership.pick_some(2, &[], &mut self.rng).into_iter().for_each(|peer| self.begin_exchange(now, peer, out));
         } else if let Some(peer) = self.membership.pick(&mut self.rng) {

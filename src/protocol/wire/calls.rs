@@ -12,7 +12,7 @@ use super::{
     ItemsAnswer, ItemsRequest, Keeps, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, RecordsAnswer,
     RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
-use crate::history::talk::{HistoryAnswer, HistoryCall};
+use crate::history::rpc::{HistoryAnswer, HistoryCall};
 use crate::model::horizon::Horizon;
 use crate::model::layout::Layout;
 

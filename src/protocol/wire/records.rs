@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most, packed, validate_entries};
-use crate::history::talk::Head;
+use crate::history::rpc::Head;
 use crate::model::horizon::Horizon;
 use crate::model::item::{Item, KeyHash};
 use crate::model::sketch::{Cell, MAX_CELLS};

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
-use gossip_cdn_protocol::history::talk::{Ask, HistoryAnswer, HistoryCall, Piece};
+use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer, HistoryCall, Piece};
 use gossip_cdn_protocol::model::calls::ClientCall;
 
 /// Rounds that it takes to get a page of missing messages.
@@ -116,8 +116,8 @@ impl Broadcasts {
 
     /// A call arrived.
     pub fn on_call(&mut self, from: NodeId, to: NodeId, call: &HistoryCall) {
-        if let Ask::Tell(letter) = &call.ask {
-            self.on_tell(from, to, &letter.tell);
+        if let Ask::Tell(news) = &call.ask {
+            self.on_tell(from, to, &news.tell);
         }
     }
 

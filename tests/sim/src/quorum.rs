@@ -187,7 +187,7 @@ impl Quorums {
                 let has = |voter, id| self.left.get(&(voter, founding)).or(self.nodes.get(&voter)).is_some_and(|memory| memory.has(id));
                 let unsettled = history.epochs.get(&left).and_then(|epoch| history.unsettled(epoch, has));
                 if let Some(id) = unsettled {
-                    return Err(format!("an epoch behind {left}, which is not settled: no majority of it has {id}"));
+                    return Err(format!("an epoch behind {left}, which is not sealed: no majority of it has {id}"));
                 }
                 history.changes.insert(slot, behind.number);
                 history.epochs.insert(behind.number, behind.clone());

@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 
 use gossip_cdn_protocol::history::message::{Channel, MessageId};
 use gossip_cdn_protocol::history::ordered::{Step, Vote};
-use gossip_cdn_protocol::history::talk::{Ask, HistoryAnswer};
+use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::wire::{Answer, RecordEntry, Request};
 use gossip_cdn_protocol::{BlobId, ContentHash, Event, Member, NodeId, Record, Version, VersionId};
@@ -200,7 +200,7 @@ fn first(text: &str, count: usize) -> String {
 /// A question about a history.
 fn ask(ask: &Ask) -> String {
     match ask {
-        Ask::Tell(letter) => format!("{} messages, {} slots", letter.tell.messages.len(), letter.slots.len()),
+        Ask::Tell(news) => format!("{} messages, {} slots", news.tell.messages.len(), news.slots.len()),
         Ask::Step(step) => match step {
             Step::Start { ballot, slot } => format!("start {} for slot {slot}", ballot.round),
             Step::Update { ballot, slot, batch, commit } => {
@@ -213,8 +213,8 @@ fn ask(ask: &Ask) -> String {
         Ask::HandOver(messages) => format!("{} messages handed over", messages.len()),
         Ask::Versions(known) => format!("versions beyond slot {}", known.slot),
         Ask::UpdateMe(update) => format!("update me beyond slot {} from {}", update.slot, update.from),
-        Ask::Seat(slot) => format!("a seat, being at slot {slot}"),
-        Ask::Settle(epoch) => format!("settle epoch {epoch}"),
+        Ask::Promote(slot) => format!("a vote, being at slot {slot}"),
+        Ask::Seal(epoch) => format!("seal epoch {epoch}"),
         Ask::Link(link) => format!("compare slot {}", link.slot),
     }
 }

@@ -138,7 +138,7 @@ pub struct World {
     /// The hosts that found a message history at their first start. If there are none, no client sends messages.
     founders: BTreeSet<usize>,
     /// The most voters.
-    seats: usize,
+    max_voters: usize,
     /// Nodes start without `--restored` on disks that were put back or copied, so the message history promises nothing.
     careless: bool,
     /// The disk of a voter was put back.
@@ -204,7 +204,7 @@ impl World {
             forger: None,
             uninvited: BTreeSet::new(),
             founders: BTreeSet::new(),
-            seats: MAX_VOTERS,
+            max_voters: MAX_VOTERS,
             careless: false,
             voter_lost: false,
             watch: Watch::default(),

@@ -2,7 +2,7 @@
 
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
-use gossip_cdn_protocol::history::talk::{Ask, HistoryAnswer, HistoryCall, Letter, Piece, Update};
+use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer, HistoryCall, News, Piece, Update};
 use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_sim::broadcasts::Broadcasts;
@@ -24,7 +24,7 @@ fn message() -> Message {
 
 /// One node tells another something.
 fn tell(broadcasts: &mut Broadcasts, [from, to]: [u8; 2], tell: Tell) {
-    let call = HistoryCall { history: uuid::Uuid::nil(), ask: Ask::Tell(Letter { tell, ..Letter::default() }) };
+    let call = HistoryCall { history: uuid::Uuid::nil(), ask: Ask::Tell(News { tell, ..News::default() }) };
     broadcasts.on_call(node(from), node(to), &call);
 }
 

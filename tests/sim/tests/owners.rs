@@ -37,7 +37,7 @@ fn assert_at_rest(world: &mut World, within: u32) {
 }
 
 #[test]
-fn honest_nodes_never_doubt_each_other_keep_their_seats_and_deliver_at_once() {
+fn honest_nodes_never_doubt_each_other_keep_their_votes_and_deliver_at_once() {
     for seed in 1..=5 {
         let mut world = beset(seed, 2);
         for host in HONEST.cycle().take(400) {

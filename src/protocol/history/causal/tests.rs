@@ -177,10 +177,10 @@ fn run(seed: u64, voters: usize, learners: usize) {
     let down: Vec<usize> = (0..count).filter(|place| net.places[*place].machine.is_none()).collect();
     down.into_iter().for_each(|place| net.start(place));
     let accepted: BTreeSet<MessageId> = net.places.iter().flat_map(|place| place.accepted.clone()).collect();
-    let settled =
+    let sealed =
         |net: &Net| (0..count).all(|place| accepted.iter().all(|id| net.places[place].history.iter().any(|message| message.id == *id)));
     let mut rounds = 0;
-    while !settled(&net) && rounds < 60_000 {
+    while !sealed(&net) && rounds < 60_000 {
         net.step();
         rounds += 1;
         if rounds % 200 == 0 {
@@ -188,7 +188,7 @@ fn run(seed: u64, voters: usize, learners: usize) {
         }
     }
     net.check();
-    assert!(settled(&net), "seed {seed}: what was accepted is delivered by every node");
+    assert!(sealed(&net), "seed {seed}: what was accepted is delivered by every node");
 }
 
 proptest! {
@@ -336,7 +336,7 @@ fn what_was_withheld_is_told_as_soon_as_the_silence_ends() {
 }
 
 #[test]
-fn what_does_not_fit_into_one_letter_is_told_at_the_next_look() {
+fn what_does_not_fit_into_one_call_is_sent_at_the_next_retransmission() {
     let epoch = Epoch { number: 1, voters: (0..2).map(id).collect() };
     let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
     let (mut now, mut out) = (Instant(1), Vec::new());
@@ -358,7 +358,7 @@ fn what_does_not_fit_into_one_letter_is_told_at_the_next_look() {
         assert!(again.into_iter().all(|id| told.insert(id)), "each once before any again");
     }
     assert_eq!(looks, 3);
-    assert!(now.since(Instant(1)) < 2 * RETELLING);
+    assert!(now.since(Instant(1)) < 2 * RETRANSMISSION);
 }
 
 #[test]
@@ -369,14 +369,14 @@ fn only_what_was_told_a_while_ago_is_told_again() {
         machine.on_deadline(at, &mut out);
         tells(out)
     };
-    assert_eq!(again(Instant(0) + RETELLING / 2), [], "it is on its way");
-    let told = again(Instant(0) + RETELLING);
+    assert_eq!(again(Instant(0) + RETRANSMISSION / 2), [], "it is on its way");
+    let told = again(Instant(0) + RETRANSMISSION);
     let to = |whom: Whom| told.iter().filter(|(told, _)| *told == whom).map(|(_, tell)| tell.clone()).next();
     for voter in [1, 2] {
         assert_eq!(to(Whom::Node(id(voter))).map(|tell| tell.messages.len()), Some(1));
     }
     assert_eq!(to(Whom::AFew).map(|tell| tell.holds), Some(vec![name]), "perhaps they reach who is not reached from here");
-    assert_eq!(again(Instant(0) + RETELLING + RETELLING / 2), []);
+    assert_eq!(again(Instant(0) + RETRANSMISSION + RETRANSMISSION / 2), []);
 }
 
 /// The first message of each of `origins` origins. All of them come after one that never arrives.

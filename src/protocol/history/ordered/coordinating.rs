@@ -101,7 +101,7 @@ impl Ordered {
         self.step = self.step.max(now.since(coordinator.asked));
         coordinator.untold = Some((slot, now + COMPANY));
         if batch.next_epoch(&self.epoch).is_some() {
-            // Send the Commit now, so that a voter that loses its seat gets it too.
+            // Send the Commit now, so that a voter that loses its vote gets it too.
             self.tell_commit(out);
         }
         self.transaction.on_signal(Signal::CommitSent, now);

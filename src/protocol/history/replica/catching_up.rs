@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{ASKED_BESIDE, Asked, Effect, LATELY, MAX_UNDER_WAY, Replica, World};
 use crate::history::asking::{HistoryQuestion, lacks};
-use crate::history::talk::{Ask, Head, Known};
+use crate::history::rpc::{Ask, Head, Known};
 use crate::history::transaction::Signal;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;

@@ -13,7 +13,7 @@ use super::{Asked, Effect, Network, Replica, World};
 use crate::history::chain::{Fork, Link};
 use crate::history::disk::HistoryStore;
 use crate::history::ordered::{Ballot, Batch};
-use crate::history::talk::Ask;
+use crate::history::rpc::Ask;
 use crate::model::ids::NodeId;
 
 /// Most nodes whose forks are remembered. A guess: one is enough to alarm an operator.

@@ -15,7 +15,7 @@ use rand::RngExt;
 use super::{Effect, FAN_OUT, Replica, Then, World};
 use crate::history::disk::{Founding, HistoryChange, Owner};
 use crate::history::message::{Channel, Frontier, Message, MessageId};
-use crate::history::talk::Head;
+use crate::history::rpc::Head;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
@@ -27,7 +27,7 @@ impl Replica {
             return true;
         }
         let mut met = world.network.few(FAN_OUT, world.rng).into_iter().filter(|node| world.network.has_met(*node));
-        let wanted = self.seats.count().min(3) - 1;
+        let wanted = self.reconfiguration.count().min(3) - 1;
         let others = [0, 1].map(|place| if place < wanted { met.next() } else { None });
         if others.iter().flatten().count() < wanted && world.now.instant < until {
             return false;

@@ -8,7 +8,7 @@
 use super::Replica;
 use crate::history::causal::Tell;
 use crate::history::message::Message;
-use crate::history::talk::{Ask, HistoryAnswer, Known, Letter};
+use crate::history::rpc::{Ask, HistoryAnswer, Known, News};
 use crate::model::horizon::MODEST;
 use crate::model::ids::NodeId;
 
@@ -21,9 +21,9 @@ impl Replica {
         match ask {
             Ask::UpdateMe(_) | Ask::Link(_) => Some(ask),
             Ask::Versions(known) => Some(Ask::Versions(self.no_farther(known))),
-            Ask::Tell(letter) => Some(Ask::Tell(Letter { tell: self.only_lacks(letter.tell), ..Letter::default() })),
+            Ask::Tell(news) => Some(Ask::Tell(News { tell: self.only_lacks(news.tell), ..News::default() })),
             Ask::HandOver(messages) => Some(Ask::HandOver(self.orderable(messages, is_its))),
-            Ask::Step(_) | Ask::Seat(_) | Ask::Settle(_) => None,
+            Ask::Step(_) | Ask::Promote(_) | Ask::Seal(_) => None,
         }
     }
 

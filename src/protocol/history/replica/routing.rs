@@ -7,7 +7,7 @@ use crate::history::causal::{self, Causal, Tell, Whom};
 use crate::history::disk::HistoryChange;
 use crate::history::message::MessageId;
 use crate::history::ordered::{self, Batch, Ordered, Ready};
-use crate::history::talk::{Ask, HistoryAnswer};
+use crate::history::rpc::{Ask, HistoryAnswer};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
@@ -15,9 +15,9 @@ impl Replica {
     pub(super) fn tell(&mut self, node: NodeId, tell: Tell) {
         if tell != (Tell { epoch: tell.epoch, ..Tell::default() }) {
             let first = tell.messages.iter().any(|message| message.id.origin == self.me) && self.causal.epoch().voters.contains(&node);
-            self.letters.tell(node, tell);
+            self.send_queue.tell(node, tell);
             if first {
-                self.letters.hurry(node);
+                self.send_queue.hurry(node);
             }
         }
     }
@@ -123,7 +123,7 @@ impl Replica {
         self.forks.on_durable(slot);
         if self.ordered.is_coordinator() {
             for peer in world.network.few(FAN_OUT, world.rng).into_iter().filter(|peer| !self.causal.epoch().voters.contains(peer)) {
-                self.letters.decided(peer, slot, batch);
+                self.send_queue.decided(peer, slot, batch);
             }
         }
         if let Some(epoch) = batch.next_epoch(self.causal.epoch()) {

@@ -10,7 +10,7 @@ use super::*;
 use network::{Disk, Net, founded};
 
 #[test]
-fn a_founder_is_joined_by_all_and_all_get_seats() {
+fn all_nodes_join_a_founder_and_become_voters() {
     founded(1, 3);
     founded(2, 1);
     founded(3, 9);

@@ -12,10 +12,10 @@ use crate::meter::{Report, Samples, ratio, seconds};
 use crate::network::Latency;
 use crate::world::{Model, World};
 
-/// Hosts that know each other and belong to one history, with all seats taken.
+/// Hosts that know each other and belong to one history, with the full number of voters.
 fn assembled(count: usize, voters: usize, latency: Latency) -> World {
     let mut world = World::modelled(1, Model { latency, bootstrap: false, ..Model::default() });
-    world.seats(voters);
+    world.max_voters(voters);
     world.founds(0);
     world.acquainted(count);
     while world.voters(0) < voters && world.now() < 600_000_000 && world.failure().is_none() {

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::cas::write::ConditionalWrite;
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, INTERNAL_MEDIA_TYPE, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{self, Ballot, Batch, Step};
-use gossip_cdn_protocol::history::talk::{Ask, HistoryCall, Known, Letter};
+use gossip_cdn_protocol::history::rpc::{Ask, HistoryCall, Known, News};
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::member::Suspicion;
@@ -247,15 +247,15 @@ impl World {
         let (slot, epoch, ballot) = (history.decided() + 1, history.epoch(), Ballot { round: number, node: honest });
         let batch = Batch::of(vec![ordered::Entry::Message(forged(Channel::Ordered)?), ordered::Entry::Epoch(epoch.with(puppet))]);
         let ask = match self.rng.random_range(0..9) {
-            0 => Ask::Tell(Letter { slots: [(slot, batch)].into(), ..Letter::default() }),
+            0 => Ask::Tell(News { slots: [(slot, batch)].into(), ..News::default() }),
             1 => {
                 let message = forged(Channel::Causal)?;
                 let tell = Tell { epoch: epoch.number, delivered: vec![message.id], messages: vec![message], ..Tell::default() };
-                Ask::Tell(Letter { tell, ..Letter::default() })
+                Ask::Tell(News { tell, ..News::default() })
             }
             2 => Ask::Step(Step::Start { ballot, slot }),
             3 => Ask::Step(Step::Update { ballot, slot, batch, commit: true }),
-            4 => Ask::Seat(number),
+            4 => Ask::Promote(number),
             5 => Ask::Versions(Known { slot: number, origins: [(honest, number)].into(), ..Known::default() }),
             6 | 7 if !self.healing => Ask::HandOver(vec![message(puppet, Channel::Ordered, self.chronicle.body(victim, puppet))?]),
             _ => Ask::HandOver(vec![forged(Channel::Ordered)?]),

@@ -269,7 +269,7 @@ impl World {
         host.generation += 1;
         host.born = now;
         let (address, bootstraps) = (host.address.clone(), self.bootstraps.clone());
-        let (found, voters) = (self.founders.contains(&number), self.seats);
+        let (found, voters) = (self.founders.contains(&number), self.max_voters);
         let invitation = host.invitation.as_ref().or(self.invitation.as_ref()).cloned().filter(|_| !self.uninvited.contains(&number));
         let papers = invitation.map(|invitation| host.credentials(invitation));
         let placement = self.placed.config(number);

@@ -6,7 +6,7 @@
 //! 3. When it is honest again, the network must come to rest like any other: nothing acknowledged is lost, all records
 //!    and histories are alike, and all nodes believe each other alive.
 
-use gossip_cdn_protocol::history::talk::{HistoryAnswer, Known};
+use gossip_cdn_protocol::history::rpc::{HistoryAnswer, Known};
 use gossip_cdn_protocol::model::item::Item;
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::sketch::Cell;

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::memory::MemoryHistory;
 use gossip_cdn_protocol::history::message::{Body, Channel, Message};
 use gossip_cdn_protocol::history::ordered::{Batch, Entry, Step};
-use gossip_cdn_protocol::history::talk::Ask;
+use gossip_cdn_protocol::history::rpc::Ask;
 use gossip_cdn_protocol::io::Say;
 use gossip_cdn_protocol::model::calls::{ClientCall, Target};
 use gossip_cdn_protocol::wire::Request;
@@ -28,8 +28,8 @@ impl World {
     }
 
     /// Sets the most voters. This must come before the first start of a host.
-    pub(crate) fn seats(&mut self, count: usize) {
-        self.seats = count;
+    pub(crate) fn max_voters(&mut self, count: usize) {
+        self.max_voters = count;
     }
 
     /// The bootstrap node names a founder of the message history.

@@ -6,7 +6,7 @@ use crate::history::conflict::Conflict;
 use crate::history::epoch::MAX_VOTERS;
 use crate::history::memory::MemoryHistory;
 use crate::history::ordered::{Ballot, Batch, Step, Vote};
-use crate::history::talk::{Known, Part};
+use crate::history::rpc::{Known, Part};
 
 #[test]
 fn what_was_told_and_is_forgotten_by_a_crash_is_delivered_under_its_name_and_no_other_message_is() {
@@ -133,7 +133,7 @@ fn a_node_that_begins_votes_on_nothing_and_says_nothing_before_a_majority_told_i
     for (ask, answer) in [
         (Ask::Step(Step::Start { ballot, slot: 1000 }), HistoryAnswer::Vote(Vote::Behind)),
         (Ask::Step(update), HistoryAnswer::Vote(Vote::Behind)),
-        (Ask::Settle(1), HistoryAnswer::Busy),
+        (Ask::Seal(1), HistoryAnswer::Busy),
     ] {
         let unsynced = net.hosts[0].unsynced.len();
         let given = net.with(0, |replica, world, out| {

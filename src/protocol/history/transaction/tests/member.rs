@@ -14,7 +14,7 @@ use crate::history::memory::MemoryHistory;
 use crate::history::message::Channel;
 use crate::history::message::tests::message;
 use crate::history::replica::{self, Asked, Network, Replica, World};
-use crate::history::talk::{Ask, HistoryAnswer, HistoryCall, Known, Update, UpdateMe};
+use crate::history::rpc::{Ask, HistoryAnswer, HistoryCall, Known, Update, UpdateMe};
 use crate::model::ids::NodeId;
 use crate::model::record::tests::node;
 use crate::model::time::{Instant, Now, WallTime};
@@ -81,7 +81,7 @@ impl Member {
     }
 
     /// Persists the changes in `did`, and those that follow from them.
-    fn settles(&mut self, mut did: Vec<replica::Effect>) -> Vec<replica::Effect> {
+    fn seals(&mut self, mut did: Vec<replica::Effect>) -> Vec<replica::Effect> {
         let mut rest = Vec::new();
         while !did.is_empty() {
             for effect in std::mem::take(&mut did) {
@@ -98,7 +98,7 @@ impl Member {
 
     fn is_answered(&mut self, asked: Asked, answer: Option<HistoryAnswer>) -> Vec<replica::Effect> {
         let did = self.with(|replica, world, out| replica.on_answer(world, node(OTHER), asked, answer, out));
-        self.settles(did)
+        self.seals(did)
     }
 
     fn transaction(&self) -> &Transaction {
@@ -122,7 +122,7 @@ impl Member {
 #[test]
 fn an_update_asked_for_is_stored_and_delivered_when_it_comes() {
     let (mut member, page) = Member::waiting();
-    let piece = crate::history::talk::Piece::Slot(1, batch(OTHER, 1));
+    let piece = crate::history::rpc::Piece::Slot(1, batch(OTHER, 1));
     let did = member.is_answered(page, Some(HistoryAnswer::Update(Update { pieces: vec![piece], next: None })));
     assert!(
         did.iter()
@@ -205,7 +205,7 @@ fn what_stands_in_a_batch_too_early_is_delivered_in_its_place() {
     // Delivery follows the same rule as the decision, and so does a node that starts again.
     let (mut member, page) = Member::waiting();
     let slots = [2, 1, 2, 1, 3].map(|sequence| batch(OTHER, sequence));
-    let pieces = (1..).zip(slots).map(|(slot, batch)| crate::history::talk::Piece::Slot(slot, batch)).collect();
+    let pieces = (1..).zip(slots).map(|(slot, batch)| crate::history::rpc::Piece::Slot(slot, batch)).collect();
     let did = member.is_answered(page, Some(HistoryAnswer::Update(Update { pieces, next: None })));
     let delivered =
         did.iter().filter_map(|effect| if let replica::Effect::Delivered(place) = effect { Some(place.id.sequence) } else { None });

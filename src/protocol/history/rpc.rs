@@ -17,7 +17,7 @@ use crate::history::ordered::{Ballot, Batch, Step, Vote};
 use crate::model::ids::NodeId;
 pub use parts::Part;
 
-/// Most slots in one letter. Nodes learn of others when they compare histories.
+/// Most slots in one call. Nodes learn of others when they compare histories.
 pub const MAX_SLOTS: usize = 8;
 /// Most pieces in one page of history.
 pub const MAX_PIECES: usize = 512;
@@ -39,7 +39,7 @@ pub struct HistoryCall {
 #[serde(rename_all = "kebab-case")]
 pub enum Ask {
     /// News of causal messages, and slots decided lately. Answered by [`HistoryAnswer::Told`].
-    Tell(Letter),
+    Tell(News),
     /// A coordinator's step. Answered by [`HistoryAnswer::Vote`].
     Step(Step),
     /// Ordered messages for the coordinator. Answered by [`HistoryAnswer::Taken`].
@@ -48,17 +48,19 @@ pub enum Ask {
     Versions(Known),
     /// Asks for a page of history. Answered by [`HistoryAnswer::Update`].
     UpdateMe(UpdateMe),
-    /// The sender, a learner, has everything up to that slot and asks for a seat. Answered by [`HistoryAnswer::Taken`].
-    Seat(u64),
-    /// Asks a voter which messages it has, to settle that epoch. Answered by [`HistoryAnswer::Holdings`].
-    Settle(u64),
+    /// The sender, a learner, has everything up to that slot and asks to become a voter. Answered by [`HistoryAnswer::Taken`].
+    #[serde(rename = "seat")]
+    Promote(u64),
+    /// Asks a voter which messages it has, to seal that epoch. Answered by [`HistoryAnswer::Holdings`].
+    #[serde(rename = "settle")]
+    Seal(u64),
     /// The sender's link of a slot, to find where the two nodes differ. Answered by [`HistoryAnswer::Link`].
     Link(Link),
 }
 
-/// News for another node, collected while the previous letter to it was not answered.
+/// News for another node, collected while the previous call to it was not answered.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Letter {
+pub struct News {
     /// News of causal messages.
     pub tell: Tell,
     /// Decided slots, sent as rumors.
@@ -181,7 +183,7 @@ impl Ask {
     /// Whether the answering node changes nothing on its disk for this call.
     pub fn only_reads(&self) -> bool {
         match self {
-            Self::Versions(_) | Self::UpdateMe(_) | Self::Settle(_) | Self::Seat(_) | Self::Link(_) => true,
+            Self::Versions(_) | Self::UpdateMe(_) | Self::Seal(_) | Self::Promote(_) | Self::Link(_) => true,
             Self::Tell(_) | Self::Step(_) | Self::HandOver(_) => false,
         }
     }

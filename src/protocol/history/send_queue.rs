@@ -1,8 +1,8 @@
-//! Letters collect the news for another node while an earlier letter to that node is under way.
+//! Calls collect the news for another node while an earlier call to that node is under way.
 //!
-//! 1. One letter at a time is under way to a node, so a burst of messages costs a few calls instead of one for each
-//!    message. Only this node's own messages to a voter do not wait: they go in a second letter.
-//! 2. The size of a letter and the number of waiting letters are bounded. News that does not fit is dropped: nodes
+//! 1. One call at a time is under way to a node, so a burst of messages costs a few calls instead of one for each
+//!    message. Only this node's own messages to a voter do not wait: they go in a second call.
+//! 2. The size of a call and the number of waiting calls are bounded. News that does not fit is dropped: nodes
 //!    retransmit what must arrive, or find it when they compare histories.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,26 +10,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::history::causal::{MAX_TOLD, TOLD_BUDGET, Tell};
 use crate::history::message::Message;
 use crate::history::ordered::{BATCH_BUDGET, Batch};
-use crate::history::talk::{Letter, MAX_SLOTS};
+use crate::history::rpc::{MAX_SLOTS, News};
 use crate::model::ids::NodeId;
 
-/// Most letters under way to one node.
+/// Most calls under way to one node.
 const MAX_UNDER_WAY: usize = 2;
-/// Most nodes for which a letter waits.
-const MAX_LETTERS: usize = 256;
+/// Most nodes for which a call waits.
+const MAX_QUEUES: usize = 256;
 
 #[derive(Debug, Default)]
-pub(super) struct Letters {
-    waiting: BTreeMap<NodeId, Letter>,
+pub(super) struct SendQueue {
+    waiting: BTreeMap<NodeId, News>,
     /// Nodes for which something urgent waits.
     urgent: BTreeSet<NodeId>,
-    /// How many letters are under way to each node, from 1 to [`MAX_UNDER_WAY`].
+    /// How many calls are under way to each node, from 1 to [`MAX_UNDER_WAY`].
     under_way: BTreeMap<NodeId, usize>,
 }
 
-impl Letters {
-    fn to(&mut self, node: NodeId) -> Option<&mut Letter> {
-        if self.waiting.len() >= MAX_LETTERS && !self.waiting.contains_key(&node) {
+impl SendQueue {
+    fn to(&mut self, node: NodeId) -> Option<&mut News> {
+        if self.waiting.len() >= MAX_QUEUES && !self.waiting.contains_key(&node) {
             return None;
         }
         Some(self.waiting.entry(node).or_default())
@@ -37,21 +37,21 @@ impl Letters {
 
     /// Adds news of causal messages.
     pub(super) fn tell(&mut self, node: NodeId, tell: Tell) {
-        let Some(letter) = self.to(node) else { return };
-        merge(&mut letter.tell, tell);
+        let Some(news) = self.to(node) else { return };
+        merge(&mut news.tell, tell);
     }
 
     /// Takes the waiting news of causal messages, to give it to that node now.
     pub(super) fn take(&mut self, node: NodeId) -> Tell {
         self.urgent.remove(&node);
-        let Letter { tell, slots } = self.waiting.remove(&node).unwrap_or_default();
+        let News { tell, slots } = self.waiting.remove(&node).unwrap_or_default();
         if !slots.is_empty() {
-            self.waiting.insert(node, Letter { tell: Tell::default(), slots });
+            self.waiting.insert(node, News { tell: Tell::default(), slots });
         }
         tell
     }
 
-    /// Marks what waits for that node as urgent: it does not wait for the answer to an earlier letter.
+    /// Marks what waits for that node as urgent: it does not wait for the answer to an earlier call.
     pub(super) fn hurry(&mut self, node: NodeId) {
         if self.waiting.contains_key(&node) {
             self.urgent.insert(node);
@@ -60,17 +60,17 @@ impl Letters {
 
     /// Adds a decided slot.
     pub(super) fn decided(&mut self, node: NodeId, slot: u64, batch: &Batch) {
-        let Some(letter) = self.to(node) else { return };
-        letter.slots.insert(slot, batch.clone());
+        let Some(news) = self.to(node) else { return };
+        news.slots.insert(slot, batch.clone());
         // The latest slots matter most: a node that lacks earlier ones fetches them all anyway.
         let is_too_long = |slots: &BTreeMap<u64, Batch>| slots.values().map(Batch::length).sum::<usize>() > BATCH_BUDGET;
-        while letter.slots.len() > MAX_SLOTS || letter.slots.len() > 1 && is_too_long(&letter.slots) {
-            letter.slots.pop_first();
+        while news.slots.len() > MAX_SLOTS || news.slots.len() > 1 && is_too_long(&news.slots) {
+            news.slots.pop_first();
         }
     }
 
-    /// Takes the letters that may be sent now.
-    pub(super) fn due(&mut self) -> Vec<(NodeId, Letter)> {
+    /// Takes the calls that may be sent now.
+    pub(super) fn due(&mut self) -> Vec<(NodeId, News)> {
         let may = |node: &&NodeId| {
             let most = if self.urgent.contains(node) { MAX_UNDER_WAY } else { 1 };
             self.under_way.get(node).is_none_or(|count| *count < most)
@@ -83,7 +83,7 @@ impl Letters {
         due.into_iter().filter_map(|node| self.waiting.remove_entry(&node)).collect()
     }
 
-    /// A letter was answered, or the call failed.
+    /// A call was answered, or the call failed.
     pub(super) fn on_ended(&mut self, node: NodeId) {
         if let Some(count) = self.under_way.get_mut(&node) {
             *count -= 1;
@@ -95,7 +95,7 @@ impl Letters {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.waiting.len() <= MAX_LETTERS && self.urgent.len() <= MAX_LETTERS, "bounded");
+        assert!(self.waiting.len() <= MAX_QUEUES && self.urgent.len() <= MAX_QUEUES, "bounded");
         assert!(self.under_way.values().all(|count| (1..=MAX_UNDER_WAY).contains(count)), "so many and no more");
     }
 }
@@ -130,31 +130,31 @@ mod tests {
     use super::*;
     use crate::model::record::tests::node;
 
-    fn telling(epoch: u64) -> Tell {
+    fn history_clients(epoch: u64) -> Tell {
         Tell { epoch, ..Tell::default() }
     }
 
     #[test]
-    fn one_letter_is_under_way_and_a_second_one_where_something_cannot_wait() {
-        let (mut letters, to) = (Letters::default(), node(1));
-        let due = |letters: &mut Letters| letters.due().len();
-        letters.tell(to, telling(1));
-        assert_eq!(due(&mut letters), 1);
-        letters.tell(to, telling(2));
-        assert_eq!(due(&mut letters), 0, "it waits for the answer");
-        letters.hurry(to);
-        assert_eq!(due(&mut letters), 1);
-        letters.tell(to, telling(3));
-        letters.hurry(to);
-        letters.hurry(node(2));
-        assert_eq!(due(&mut letters), 0, "there are two");
-        letters.on_ended(to);
-        assert_eq!(due(&mut letters), 1, "it is still urgent");
-        letters.on_ended(to);
-        letters.on_ended(to);
-        letters.on_ended(to);
-        letters.tell(to, telling(4));
-        assert_eq!(due(&mut letters), 1);
-        letters.check();
+    fn one_call_is_under_way_and_a_second_one_where_something_cannot_wait() {
+        let (mut send_queue, to) = (SendQueue::default(), node(1));
+        let due = |send_queue: &mut SendQueue| send_queue.due().len();
+        send_queue.tell(to, history_clients(1));
+        assert_eq!(due(&mut send_queue), 1);
+        send_queue.tell(to, history_clients(2));
+        assert_eq!(due(&mut send_queue), 0, "it waits for the answer");
+        send_queue.hurry(to);
+        assert_eq!(due(&mut send_queue), 1);
+        send_queue.tell(to, history_clients(3));
+        send_queue.hurry(to);
+        send_queue.hurry(node(2));
+        assert_eq!(due(&mut send_queue), 0, "there are two");
+        send_queue.on_ended(to);
+        assert_eq!(due(&mut send_queue), 1, "it is still urgent");
+        send_queue.on_ended(to);
+        send_queue.on_ended(to);
+        send_queue.on_ended(to);
+        send_queue.tell(to, history_clients(4));
+        assert_eq!(due(&mut send_queue), 1);
+        send_queue.check();
     }
 }

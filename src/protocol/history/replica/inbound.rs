@@ -6,8 +6,8 @@ use super::{Asked, Effect, FAN_OUT, Network, Replica, Then, World};
 use crate::history::causal::{TOLD_BUDGET, Tell};
 use crate::history::message::MessageId;
 use crate::history::ordered::{Step, Vote};
+use crate::history::rpc::{Ask, HistoryAnswer, HistoryCall, News, Piece};
 use crate::history::sending;
-use crate::history::talk::{Ask, HistoryAnswer, HistoryCall, Letter, Piece};
 use crate::history::transaction::{Line, Signal};
 use crate::model::calls::PeerCall;
 use crate::model::error::StoreError;
@@ -21,7 +21,7 @@ const MOST_STRANGERS: usize = 512;
 
 impl Replica {
     /// Whether this node takes messages of that origin, whichever node sends them.
-    fn may_speak(&self, origin: NodeId, network: &dyn Network) -> bool {
+    fn lift_fence(&self, origin: NodeId, network: &dyn Network) -> bool {
         let delivered = self.causal.delivered();
         let known = delivered.contains_key(&origin) || network.has_met(origin);
         known || delivered.len() + self.causal.pending().count() < MOST_STRANGERS
@@ -42,18 +42,18 @@ impl Replica {
             return Ok(());
         }
         let answer = match said.ask {
-            Ask::Tell(letter) => {
-                // News that waited before this call goes in a letter of its own, and the other node reacts in the
-                // answer to that. If the news went in the answer to this call, the reaction would cost another letter.
-                let waiting = self.letters.take(from);
-                self.on_letter(world, from, letter, out);
-                let answer = Tell { epoch: self.causal.epoch().number, ..self.letters.take(from) };
+            Ask::Tell(news) => {
+                // News that waited before this call goes in a call of its own, and the other node reacts in the
+                // answer to that. If the news went in the answer to this call, the reaction would cost another call.
+                let waiting = self.send_queue.take(from);
+                self.on_news(world, from, news, out);
+                let answer = Tell { epoch: self.causal.epoch().number, ..self.send_queue.take(from) };
                 self.tell(from, waiting);
                 Some(HistoryAnswer::Told(answer))
             }
             // A silent node does not vote, because it may have forgotten an earlier vote.
             Ask::Step(Step::Start { .. } | Step::Update { .. }) if self.is_silent() => Some(HistoryAnswer::Vote(Vote::Behind)),
-            Ask::Settle(_) if self.is_silent() => Some(HistoryAnswer::Busy),
+            Ask::Seal(_) if self.is_silent() => Some(HistoryAnswer::Busy),
             Ask::Step(step) => {
                 self.with_ordered(world, out, |ordered, now, _, out| ordered.on_step(now, from, call, step, out));
                 None
@@ -78,14 +78,14 @@ impl Replica {
                     HistoryAnswer::Busy
                 })
             }
-            Ask::Seat(slot) => {
+            Ask::Promote(slot) => {
                 if slot >= self.ordered.decided() && self.causal.epoch().voters.contains(&self.me) {
-                    self.seats.on_candidate(from, world.now.instant);
+                    self.reconfiguration.on_candidate(from, world.now.instant);
                     self.seek_at = world.now.instant;
                 }
                 Some(HistoryAnswer::Taken(self.ordered.coordinator().filter(|node| *node != self.me)))
             }
-            Ask::Settle(_) => {
+            Ask::Seal(_) => {
                 let holdings = self.holdings();
                 self.persist(vec![], Then::Holdings(Some(call), holdings), out);
                 None
@@ -106,10 +106,10 @@ impl Replica {
             self.on_head(from, head, out);
         }
         match (asked, answer) {
-            (Asked::Letter, answer) => {
-                self.letters.on_ended(from);
+            (Asked::News, answer) => {
+                self.send_queue.on_ended(from);
                 if let Some(HistoryAnswer::Told(tell)) = answer {
-                    self.on_letter(world, from, Letter { tell, slots: BTreeMap::new() }, out);
+                    self.on_news(world, from, News { tell, slots: BTreeMap::new() }, out);
                 }
             }
             (Asked::Step, Some(HistoryAnswer::Vote(vote))) => {
@@ -131,16 +131,16 @@ impl Replica {
                 self.ordered.transaction.on_timeout(Line::Asker, world.now.instant);
                 self.asking.on_page_failed(session, from);
             }
-            (Asked::Seat, Some(HistoryAnswer::Taken(coordinator))) => self.usher = coordinator,
-            (Asked::Seat, _) => self.usher = None,
+            (Asked::Promote, Some(HistoryAnswer::Taken(coordinator))) => self.usher = coordinator,
+            (Asked::Promote, _) => self.usher = None,
             (Asked::Holdings(epoch), Some(HistoryAnswer::Holdings(holdings))) if epoch == self.causal.epoch().number => {
                 let ahead = holdings.slot > self.ordered.decided() || holdings.epoch > epoch;
                 if ahead {
                     self.asking.on_ahead(from);
                 }
                 let epoch = self.causal.epoch().clone();
-                self.seats.on_holdings(&epoch, from, holdings);
-                self.take_seats(world, out);
+                self.reconfiguration.on_holdings(&epoch, from, holdings);
+                self.reconfigure(world, out);
             }
             (Asked::HandOver, answer) => {
                 // A node that is busy, perhaps because its disk is full, is no better than one that is gone.
@@ -152,16 +152,16 @@ impl Replica {
         self.advance(world, out);
     }
 
-    pub(super) fn on_letter(&mut self, world: &mut World<'_>, from: NodeId, letter: Letter, out: &mut Vec<Effect>) {
-        let Letter { mut tell, slots } = letter;
-        tell.messages.retain(|message| self.may_speak(message.id.origin, world.network));
+    pub(super) fn on_news(&mut self, world: &mut World<'_>, from: NodeId, news: News, out: &mut Vec<Effect>) {
+        let News { mut tell, slots } = news;
+        tell.messages.retain(|message| self.lift_fence(message.id.origin, world.network));
         for (slot, batch) in slots {
             if slot > self.ordered.decided() + 1 {
                 self.asking.on_ahead(from);
             } else if slot > self.ordered.decided() {
                 // This slot is new here, so this node passes it on once.
                 for peer in world.network.few(FAN_OUT, world.rng).into_iter().filter(|peer| *peer != from) {
-                    self.letters.decided(peer, slot, &batch);
+                    self.send_queue.decided(peer, slot, &batch);
                 }
                 self.on_piece(world, Piece::Slot(slot, batch), out);
             }

@@ -29,14 +29,14 @@ struct GuestMessage {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Guests {
+pub(super) struct Forwarded {
     all: BTreeMap<MessageId, GuestMessage>,
     bytes: usize,
     /// When to look for messages that are no longer handed over.
     look_at: Option<Instant>,
 }
 
-impl Guests {
+impl Forwarded {
     pub(super) fn has(&self, id: MessageId) -> bool {
         self.all.contains_key(&id)
     }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Ask, HistoryAnswer, Holdings, Known, Letter, MAX_PIECES, MAX_SLOTS, Piece, Traces, Update, UpdateMe};
+use super::{Ask, HistoryAnswer, Holdings, Known, MAX_PIECES, MAX_SLOTS, News, Piece, Traces, Update, UpdateMe};
 use crate::history::causal::{MAX_PENDING, MAX_TOLD, Tell};
 use crate::history::epoch::MAX_VOTERS;
 use crate::history::message::{Channel, MAX_ORIGINS, Message, MessageError, MessageId};
@@ -62,7 +62,7 @@ impl Ask {
     /// Passes every part to `see`, until that returns an error.
     pub fn each<E>(&self, see: See<'_, E>) -> Result<(), E> {
         match self {
-            Self::Tell(Letter { tell, slots }) => {
+            Self::Tell(News { tell, slots }) => {
                 see(Part::List(slots.len(), MAX_SLOTS))?;
                 slots.iter().try_for_each(|(slot, batch)| each_of_batch(*slot, batch, see))?;
                 each_told(tell, see)
@@ -87,7 +87,7 @@ impl Ask {
                 each_origin(origins, see)
             }
             Self::Link(link) => see(Part::Number(link.slot)),
-            Self::Seat(number) | Self::Settle(number) => see(Part::Number(*number)),
+            Self::Promote(number) | Self::Seal(number) => see(Part::Number(*number)),
         }
     }
 }
@@ -190,7 +190,7 @@ mod tests {
     fn no_machine_of_one_channel_hears_a_name_of_the_other() {
         let [causal, ordered] = [Channel::Causal, Channel::Ordered].map(|channel| message(1, channel, 1, &[]));
         let ask = |ask: Ask| ask.validate(Horizon::at(NOW));
-        let tell = |tell| ask(Ask::Tell(Letter { tell, slots: BTreeMap::new() }));
+        let tell = |tell| ask(Ask::Tell(News { tell, slots: BTreeMap::new() }));
         let wrong = Err(MessageError::WrongChannel);
         assert_eq!(tell(Tell { messages: vec![causal.clone()], holds: vec![causal.id], ..Tell::default() }), Ok(()));
         assert_eq!(tell(Tell { messages: vec![ordered.clone()], ..Tell::default() }), wrong);
@@ -200,8 +200,8 @@ mod tests {
         assert_eq!(ask(Ask::HandOver(vec![ordered.clone()])), Ok(()));
         assert_eq!(ask(Ask::HandOver(vec![causal.clone()])), wrong);
         let slots = |message| BTreeMap::from([(1, Batch::of(vec![Entry::Message(message)]))]);
-        assert_eq!(ask(Ask::Tell(Letter { tell: Tell::default(), slots: slots(causal.clone()) })), wrong);
-        assert_eq!(ask(Ask::Tell(Letter { tell: Tell::default(), slots: slots(ordered.clone()) })), Ok(()));
+        assert_eq!(ask(Ask::Tell(News { tell: Tell::default(), slots: slots(causal.clone()) })), wrong);
+        assert_eq!(ask(Ask::Tell(News { tell: Tell::default(), slots: slots(ordered.clone()) })), Ok(()));
         let answer = |answer: HistoryAnswer| answer.validate(Horizon::at(NOW));
         let page = |piece| answer(HistoryAnswer::Update(Update { pieces: vec![piece], next: None }));
         assert_eq!(page(Piece::Message(causal)), Ok(()));
@@ -215,15 +215,15 @@ mod tests {
         let ballot = Ballot { round: far, node };
         let known = Known { origins: BTreeMap::from([(node, far)]), ..Known::default() };
         for ask in [
-            Ask::Tell(Letter { tell: Tell { epoch: far, ..Tell::default() }, slots: BTreeMap::new() }),
-            Ask::Tell(Letter { tell: Tell::default(), slots: BTreeMap::from([(far, Batch::default())]) }),
+            Ask::Tell(News { tell: Tell { epoch: far, ..Tell::default() }, slots: BTreeMap::new() }),
+            Ask::Tell(News { tell: Tell::default(), slots: BTreeMap::from([(far, Batch::default())]) }),
             Ask::Step(Step::Start { ballot, slot: 1 }),
             Ask::Step(Step::Rollback { ballot }),
             Ask::HandOver(vec![message(1, Channel::Ordered, far, &[])]),
             Ask::Versions(known.clone()),
             Ask::UpdateMe(UpdateMe { from: far, ..UpdateMe::default() }),
-            Ask::Seat(far),
-            Ask::Settle(far),
+            Ask::Promote(far),
+            Ask::Seal(far),
         ] {
             assert!(matches!(ask.validate(Horizon::at(NOW)), Err(MessageError::Number(_))), "{ask:?}");
         }

@@ -1,16 +1,16 @@
 //! Seats: which nodes vote in the next epoch, and when that epoch may begin.
 //!
-//! A learner that has caught up asks for a seat. If a seat is free, or its voter has been gone for [`VOTER_GRACE`], a
-//! voter **settles** the epoch and then proposes the next one. A voter that has been gone for that long and that an
-//! operator has forgotten loses its seat even if no learner takes it. A voter that lives keeps its seat, whoever claims
-//! that it is forgotten: it refutes the claim within the grace. A voter that is about to stop may give up its seat
+//! A learner that has caught up asks to become a voter. If there is a vacancy, or its voter has been gone for [`VOTER_GRACE`], a
+//! voter **seals** the epoch and then proposes the next one. A voter that has been gone for that long and that an
+//! operator has forgotten loses its vote even if no learner takes it. A voter that lives keeps its vote, whoever claims
+//! that it is forgotten: it refutes the claim within the grace. A voter that is about to stop may give up its vote
 //! ([`super::replica::Replica::retire`]).
 //!
-//! 1. An epoch is changed only when it is settled. For that, a majority of its voters first say which messages they
-//!    have. The epoch is settled when a majority has every message that was named. So a majority of this epoch holds
+//! 1. An epoch is changed only when it is sealed. For that, a majority of its voters first say which messages they
+//!    have. The epoch is sealed when a majority has every message that was named. So a majority of this epoch holds
 //!    every message that any node delivered because of an earlier epoch's majority. Nothing is lost as long as fewer
 //!    than half of the voters of each epoch fail.
-//! 2. A settled epoch stays settled. Messages that are delivered in it later are settled with the next epoch.
+//! 2. A sealed epoch stays sealed. Messages that are delivered in it later are sealed with the next epoch.
 //! 3. Which nodes seem alive never decides a majority. It only decides which epoch is proposed next.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,26 +18,26 @@ use std::time::Duration;
 
 use crate::history::epoch::{Epoch, MAX_VOTERS};
 use crate::history::message::{Channel, MessageId};
-use crate::history::talk::Holdings;
+use crate::history::rpc::Holdings;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
-/// A voter that has been gone for this long gives its seat to a learner that has caught up.
+/// A voter that has been gone for this long gives its vote to a learner that has caught up.
 pub(crate) const VOTER_GRACE: Duration = Duration::from_secs(60);
-/// How often a learner asks for a seat.
+/// How often a learner asks to become a voter.
 pub(super) const SEEKING: Duration = Duration::from_millis(500);
-/// How often a node checks whether a seat may become free.
+/// How often a node checks for a vacancy.
 pub(super) const LOOKING: Duration = Duration::from_secs(2);
 /// A learner that has not asked for this long is no longer a candidate.
 const CANDIDACY: Duration = Duration::from_secs(5);
-/// How often a node asks the voters what they have while it settles an epoch.
+/// How often a node asks the voters what they have while it seals an epoch.
 pub(super) const ASKING: Duration = Duration::from_millis(250);
 /// Most candidates known at once.
 const MAX_CANDIDATES: usize = 64;
 
-/// The settling of one epoch.
+/// The sealing of one epoch.
 #[derive(Debug)]
-struct Settling {
+struct Sealing {
     epoch: u64,
     answers: BTreeMap<NodeId, Holdings>,
     /// Everything that the first majority to answer had.
@@ -46,31 +46,31 @@ struct Settling {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Seats {
-    /// The number of seats. With this many voters, no voter is added.
+pub(super) struct Reconfiguration {
+    /// The maximum number of voters.
     count: usize,
     candidates: BTreeMap<NodeId, Instant>,
     /// Since when each absent voter has been gone.
     gone: BTreeMap<NodeId, Instant>,
     /// A voter that is gone, and that an operator has forgotten or expelled.
     forgotten: Option<NodeId>,
-    settling: Option<Settling>,
-    /// The last epoch known to be settled.
-    settled: u64,
+    sealing: Option<Sealing>,
+    /// The last epoch known to be sealed.
+    sealed: u64,
 }
 
-impl Seats {
-    /// Creates `count` seats, but at least 1 and at most [`MAX_VOTERS`].
+impl Reconfiguration {
+    /// Allows `count` voters, but at least 1 and at most [`MAX_VOTERS`].
     pub(super) fn new(count: usize) -> Self {
         Self { count: count.clamp(1, MAX_VOTERS), ..Self::default() }
     }
 
-    /// The number of seats.
+    /// The maximum number of voters.
     pub(super) fn count(&self) -> usize {
         self.count
     }
 
-    /// A learner asks for a seat.
+    /// A learner asks to become a voter.
     pub(super) fn on_candidate(&mut self, node: NodeId, now: Instant) {
         if self.candidates.len() < MAX_CANDIDATES || self.candidates.contains_key(&node) {
             self.candidates.insert(node, now);
@@ -112,40 +112,40 @@ impl Seats {
         self.long_gone(now).min_by_key(|voter| self.gone.get(voter)).map(|voter| epoch.without(voter))
     }
 
-    /// Whether that epoch is settled.
-    pub(super) fn is_settled(&self, epoch: &Epoch) -> bool {
-        self.settled >= epoch.number
+    /// Whether that epoch is sealed.
+    pub(super) fn is_sealed(&self, epoch: &Epoch) -> bool {
+        self.sealed >= epoch.number
     }
 
     /// Whether to ask the voters of that epoch now what they have.
     pub(super) fn asks(&mut self, epoch: &Epoch, now: Instant) -> bool {
-        let settling = match &mut self.settling {
-            Some(settling) if settling.epoch == epoch.number => settling,
-            stale => stale.insert(Settling { epoch: epoch.number, answers: BTreeMap::new(), all: None, ask_at: now }),
+        let sealing = match &mut self.sealing {
+            Some(sealing) if sealing.epoch == epoch.number => sealing,
+            stale => stale.insert(Sealing { epoch: epoch.number, answers: BTreeMap::new(), all: None, ask_at: now }),
         };
-        let due = settling.ask_at <= now;
+        let due = sealing.ask_at <= now;
         if due {
-            settling.ask_at = now + ASKING;
+            sealing.ask_at = now + ASKING;
         }
         due
     }
 
     /// A voter, perhaps this node itself, said what it has.
     pub(super) fn on_holdings(&mut self, epoch: &Epoch, from: NodeId, holdings: Holdings) {
-        let Some(settling) = self.settling.as_mut().filter(|settling| settling.epoch == epoch.number) else { return };
+        let Some(sealing) = self.sealing.as_mut().filter(|sealing| sealing.epoch == epoch.number) else { return };
         if holdings.epoch != epoch.number || !epoch.voters.contains(&from) {
             return;
         }
-        settling.answers.insert(from, holdings);
-        let answered: BTreeSet<NodeId> = settling.answers.keys().copied().collect();
-        if settling.all.is_none() && epoch.is_majority(&answered) {
-            settling.all = Some(union(settling.answers.values()));
+        sealing.answers.insert(from, holdings);
+        let answered: BTreeSet<NodeId> = sealing.answers.keys().copied().collect();
+        if sealing.all.is_none() && epoch.is_majority(&answered) {
+            sealing.all = Some(union(sealing.answers.values()));
         }
-        let Some(all) = &settling.all else { return };
-        let having = settling.answers.iter().filter(|(_, holdings)| has_all(holdings, all)).map(|(node, _)| *node).collect();
+        let Some(all) = &sealing.all else { return };
+        let having = sealing.answers.iter().filter(|(_, holdings)| has_all(holdings, all)).map(|(node, _)| *node).collect();
         if epoch.is_majority(&having) {
-            self.settled = epoch.number;
-            self.settling = None;
+            self.sealed = epoch.number;
+            self.sealing = None;
         }
     }
 
@@ -157,7 +157,7 @@ impl Seats {
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
         assert!(self.candidates.len() <= MAX_CANDIDATES, "bounded");
-        assert!(self.settling.as_ref().is_none_or(|settling| settling.epoch > self.settled), "what is settled is settled");
+        assert!(self.sealing.as_ref().is_none_or(|sealing| sealing.epoch > self.sealed), "a sealed epoch stays sealed");
     }
 }
 
@@ -211,66 +211,66 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_is_settled_when_a_majority_has_what_a_majority_had() {
-        let (mut seats, epoch) = (Seats::new(MAX_VOTERS), three());
-        assert!(seats.asks(&epoch, Instant(0)) && !seats.asks(&epoch, Instant(1)));
-        seats.on_holdings(&epoch, node(1), holdings(4, 7, &[(1, 2)], &[]));
-        seats.on_holdings(&epoch, node(9), holdings(4, 7, &[(1, 2)], &[]));
-        assert!(!seats.is_settled(&epoch), "a learner's word is nothing");
-        seats.on_holdings(&epoch, node(2), holdings(3, 7, &[(1, 2)], &[]));
-        assert!(!seats.is_settled(&epoch), "nor that of a voter in an older epoch");
-        seats.on_holdings(&epoch, node(2), holdings(4, 6, &[(1, 1)], &[(1, 2), (2, 1)]));
-        assert!(!seats.is_settled(&epoch), "one lacks a slot, the other a message");
-        seats.on_holdings(&epoch, node(2), holdings(4, 7, &[(1, 1)], &[(2, 1)]));
-        seats.on_holdings(&epoch, node(1), holdings(4, 8, &[(1, 2), (2, 1)], &[]));
-        assert!(!seats.is_settled(&epoch), "the second lacks the message 2 of 1");
-        seats.on_holdings(&epoch, node(2), holdings(4, 7, &[(1, 1)], &[(1, 2), (2, 1)]));
-        assert!(seats.is_settled(&epoch) && !seats.is_settled(&epoch.with(node(8))));
+    fn an_epoch_is_sealed_when_a_majority_has_what_a_majority_had() {
+        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
+        assert!(reconfiguration.asks(&epoch, Instant(0)) && !reconfiguration.asks(&epoch, Instant(1)));
+        reconfiguration.on_holdings(&epoch, node(1), holdings(4, 7, &[(1, 2)], &[]));
+        reconfiguration.on_holdings(&epoch, node(9), holdings(4, 7, &[(1, 2)], &[]));
+        assert!(!reconfiguration.is_sealed(&epoch), "a learner's word is nothing");
+        reconfiguration.on_holdings(&epoch, node(2), holdings(3, 7, &[(1, 2)], &[]));
+        assert!(!reconfiguration.is_sealed(&epoch), "nor that of a voter in an older epoch");
+        reconfiguration.on_holdings(&epoch, node(2), holdings(4, 6, &[(1, 1)], &[(1, 2), (2, 1)]));
+        assert!(!reconfiguration.is_sealed(&epoch), "one lacks a slot, the other a message");
+        reconfiguration.on_holdings(&epoch, node(2), holdings(4, 7, &[(1, 1)], &[(2, 1)]));
+        reconfiguration.on_holdings(&epoch, node(1), holdings(4, 8, &[(1, 2), (2, 1)], &[]));
+        assert!(!reconfiguration.is_sealed(&epoch), "the second lacks the message 2 of 1");
+        reconfiguration.on_holdings(&epoch, node(2), holdings(4, 7, &[(1, 1)], &[(1, 2), (2, 1)]));
+        assert!(reconfiguration.is_sealed(&epoch) && !reconfiguration.is_sealed(&epoch.with(node(8))));
     }
 
     #[test]
-    fn a_free_seat_goes_to_who_asks_for_it() {
-        let (mut seats, epoch) = (Seats::new(MAX_VOTERS), three());
-        assert_eq!(seats.wanted(&epoch, Instant(0)), None);
-        seats.on_candidate(node(4), Instant(0));
-        assert_eq!(seats.wanted(&epoch, Instant(0)), Some(epoch.with(node(4))));
-        seats.observe(&epoch, |_| true, |_| None, Instant(5_000_000));
-        assert_eq!(seats.wanted(&epoch, Instant(5_000_000)), None, "it asks no more");
+    fn a_learner_that_asks_fills_a_vacancy() {
+        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
+        assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), None);
+        reconfiguration.on_candidate(node(4), Instant(0));
+        assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), Some(epoch.with(node(4))));
+        reconfiguration.observe(&epoch, |_| true, |_| None, Instant(5_000_000));
+        assert_eq!(reconfiguration.wanted(&epoch, Instant(5_000_000)), None, "it asks no more");
     }
 
     #[test]
-    fn a_seat_is_taken_from_who_is_gone_for_a_minute_and_only_if_somebody_takes_it() {
-        let (mut seats, epoch) = (Seats::new(MAX_VOTERS), Epoch { number: 9, voters: (1..=7).map(node).collect() });
+    fn a_voter_that_is_gone_for_a_minute_is_removed_only_if_a_learner_replaces_it() {
+        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), Epoch { number: 9, voters: (1..=7).map(node).collect() });
         let second = |n: u64| Instant(n * 1_000_000);
         let gone = |id: NodeId| id != node(3);
-        seats.observe(&epoch, gone, |_| None, second(0));
-        assert_eq!(seats.wanted(&epoch, second(70)), None);
-        seats.on_candidate(node(8), second(59));
-        seats.observe(&epoch, gone, |_| None, second(59));
-        assert_eq!(seats.wanted(&epoch, second(59)), None);
-        assert_eq!(seats.wanted(&epoch, second(60)), Some(epoch.without(node(3))));
-        seats.observe(&epoch, |_| true, |_| None, second(61));
-        assert_eq!(seats.wanted(&epoch, second(63)), None, "it is back");
+        reconfiguration.observe(&epoch, gone, |_| None, second(0));
+        assert_eq!(reconfiguration.wanted(&epoch, second(70)), None);
+        reconfiguration.on_candidate(node(8), second(59));
+        reconfiguration.observe(&epoch, gone, |_| None, second(59));
+        assert_eq!(reconfiguration.wanted(&epoch, second(59)), None);
+        assert_eq!(reconfiguration.wanted(&epoch, second(60)), Some(epoch.without(node(3))));
+        reconfiguration.observe(&epoch, |_| true, |_| None, second(61));
+        assert_eq!(reconfiguration.wanted(&epoch, second(63)), None, "it is back");
     }
 
     #[test]
-    fn who_is_forgotten_and_gone_for_a_minute_loses_its_seat_though_nobody_takes_it() {
-        let (mut seats, epoch) = (Seats::new(MAX_VOTERS), three());
+    fn a_forgotten_voter_that_is_gone_for_a_minute_is_removed_without_a_replacement() {
+        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
         for (second, next) in [(0, None), (59, None), (60, Some(epoch.without(node(2))))] {
             let now = Instant(second * 1_000_000);
-            seats.observe(&epoch, |id| id != node(2), |id| (id == node(2)).then_some(VOTER_GRACE), now);
-            assert_eq!((seats.is_wanted(), seats.wanted(&epoch, now)), (next.is_some(), next), "{second}");
+            reconfiguration.observe(&epoch, |id| id != node(2), |id| (id == node(2)).then_some(VOTER_GRACE), now);
+            assert_eq!((reconfiguration.is_wanted(), reconfiguration.wanted(&epoch, now)), (next.is_some(), next), "{second}");
         }
     }
 
     #[test]
-    fn no_more_seats_are_given_than_there_are_but_none_is_taken_away() {
-        let (mut seats, three) = (Seats::new(3), three());
-        seats.on_candidate(node(8), Instant(0));
-        assert_eq!(seats.wanted(&three, Instant(0)), None);
+    fn no_voter_is_added_beyond_the_limit_but_none_is_removed() {
+        let (mut reconfiguration, three) = (Reconfiguration::new(3), three());
+        reconfiguration.on_candidate(node(8), Instant(0));
+        assert_eq!(reconfiguration.wanted(&three, Instant(0)), None);
         let two = three.without(node(3));
-        assert_eq!(seats.wanted(&two, Instant(0)), Some(two.with(node(8))));
+        assert_eq!(reconfiguration.wanted(&two, Instant(0)), Some(two.with(node(8))));
         let five = Epoch { number: 9, voters: (1..=5).map(node).collect() };
-        assert_eq!(seats.wanted(&five, Instant(0)), None, "who votes goes on voting");
+        assert_eq!(reconfiguration.wanted(&five, Instant(0)), None, "who votes goes on voting");
     }
 }

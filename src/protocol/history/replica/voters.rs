@@ -1,10 +1,10 @@
-//! Who votes next: a learner asks for a seat, and a voter arranges the next epoch.
+//! Who votes next: a learner asks to become a voter, and a voter arranges the next epoch.
 
 use rand::RngExt;
 
 use super::{Asked, Effect, Replica, Then, World};
-use crate::history::seats::{ASKING, LOOKING, SEEKING};
-use crate::history::talk::{Ask, Holdings};
+use crate::history::reconfiguration::{ASKING, LOOKING, SEEKING};
+use crate::history::rpc::{Ask, Holdings};
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
@@ -15,9 +15,9 @@ impl Replica {
         Holdings { epoch, slot, delivered: self.causal.delivered().clone(), kept: self.causal.kept().collect() }
     }
 
-    /// Called when this node is about to stop. If the number of voters is even, it gives up its seat: any majority
+    /// Called when this node is about to stop. If the number of voters is even, it gives up its vote: any majority
     /// without it is also a majority of the others alone, and of two voters the other one can go on. If the number is
-    /// odd, it keeps its seat: without it, the others would need as many votes as before, and could not count on this
+    /// odd, it keeps its vote: without it, the others would need as many votes as before, and could not count on this
     /// node when it comes back.
     pub fn retire(&mut self, world: &World<'_>) {
         let epoch = self.causal.epoch();
@@ -28,34 +28,34 @@ impl Replica {
         }
     }
 
-    /// Whether this node has not given up its seat yet, or the others may not know it: the epoch without this node is
-    /// not settled.
+    /// Whether this node has not given up its vote yet, or the others may not know it: the epoch without this node is
+    /// not sealed.
     pub fn is_retiring(&self) -> bool {
         let epoch = self.causal.epoch();
-        let is_next = |last: u64| epoch.number == last + 1 && !epoch.voters.contains(&self.me) && !self.seats.is_settled(epoch);
+        let is_next = |last: u64| epoch.number == last + 1 && !epoch.voters.contains(&self.me) && !self.reconfiguration.is_sealed(epoch);
         self.retires.is_some_and(|last| epoch.number == last || is_next(last))
     }
 
-    /// Whether this node is a learner that has caught up and may ask for a seat.
+    /// Whether this node is a learner that has caught up and may ask to become a voter.
     pub(super) fn seeks(&self) -> bool {
         let epoch = self.causal.epoch();
         self.retires.is_none() && self.is_synchronised() && !epoch.voters.contains(&self.me) && !epoch.voters.is_empty()
     }
 
-    /// A learner asks for a seat. A voter arranges the next epoch.
-    pub(super) fn take_seats(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
+    /// A learner asks to become a voter. A voter arranges the next epoch.
+    pub(super) fn reconfigure(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         let (now, epoch) = (world.now.instant, self.causal.epoch().clone());
         if self.seeks() && self.seek_at <= now {
-            let is_free = epoch.voters.len() < self.seats.count();
-            // If all seats are taken, one becomes free in a minute at the earliest.
+            let is_free = epoch.voters.len() < self.reconfiguration.count();
+            // If there is no vacancy, one opens in a minute at the earliest.
             self.seek_at = now + if is_free { SEEKING } else { LOOKING };
-            // If all seats are taken and all voters live, no voter has a seat to give. In a large network very many
+            // If there is no vacancy and all voters are alive, asking is pointless. In a large network very many
             // learners would ask for one.
             let may_be_free = is_free || !epoch.voters.iter().all(|voter| world.network.is_live(*voter));
             let live: Vec<NodeId> = epoch.voters.iter().copied().filter(|voter| world.network.is_live(*voter)).collect();
             let any = (may_be_free && !live.is_empty()).then(|| live[world.rng.random_range(0..live.len())]);
             if let Some(voter) = any.and(self.usher.take().filter(|usher| live.contains(usher)).or(any)) {
-                self.ask(voter, Ask::Seat(self.ordered.decided()), Asked::Seat, out);
+                self.ask(voter, Ask::Promote(self.ordered.decided()), Asked::Promote, out);
             }
         }
         let retires = self.is_retiring();
@@ -63,26 +63,26 @@ impl Replica {
             return;
         }
         let vacated_after = |node| world.network.vacated_after(node).filter(|_| node != self.me);
-        // One that is about to be expelled still votes, but has no seat to keep.
+        // One that is about to be expelled still votes, but has no vote to keep.
         let stays = |node| node == self.me || world.network.is_live(node) && vacated_after(node).is_none();
-        self.seats.observe(&epoch, stays, vacated_after, now);
+        self.reconfiguration.observe(&epoch, stays, vacated_after, now);
         if self.seek_at <= now {
-            self.seek_at = now + if retires || self.seats.is_wanted() { ASKING } else { LOOKING };
+            self.seek_at = now + if retires || self.reconfiguration.is_wanted() { ASKING } else { LOOKING };
         }
         if self.is_silent() {
             return;
         }
-        let next = if retires { Some(epoch.without(self.me)) } else { self.seats.wanted(&epoch, now) };
+        let next = if retires { Some(epoch.without(self.me)) } else { self.reconfiguration.wanted(&epoch, now) };
         let Some(next) = next else { return };
         if !retires && self.ordered.coordinator().is_some_and(|node| node != self.me && stays(node)) {
             return;
         }
-        if self.seats.is_settled(&epoch) || is_planted(Bug::UnsettledEpoch) {
+        if self.reconfiguration.is_sealed(&epoch) || is_planted(Bug::UnsealedEpoch) {
             self.ordered.wish(next);
-        } else if self.seats.asks(&epoch, now) {
+        } else if self.reconfiguration.asks(&epoch, now) {
             self.persist(vec![], Then::Holdings(None, self.holdings()), out);
             for voter in epoch.others(self.me) {
-                self.ask(voter, Ask::Settle(epoch.number), Asked::Holdings(epoch.number), out);
+                self.ask(voter, Ask::Seal(epoch.number), Asked::Holdings(epoch.number), out);
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::history::conflict::Conflict;
 use crate::history::disk::{HistoryChange, Last, Owner, Remembered};
 use crate::history::message::{Body, Channel, Message, MessageId};
 use crate::history::ordered;
-use crate::history::talk::{HistoryAnswer, HistoryCall, Part, Traces};
+use crate::history::rpc::{HistoryAnswer, HistoryCall, Part, Traces};
 use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
 use crate::planted::{Bug, is_planted};
