@@ -252,13 +252,13 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let lan = config.lan.map(|lan| open_lan(lan, address, &advertised)).transpose()?;
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
     let (store, writer) = open(&config, dir.clone()).await?;
-    check_papers(&config, &store.identity())?;
-    if config.audience == Audience::Private && store.identity().papers.is_none() {
+    check_credentials(&config, &store.identity())?;
+    if config.audience == Audience::Private && store.identity().node_credentials.is_none() {
         return Err(StartError::Config(
             "--private hides nothing in an open network, which anybody can join: add --closed or --join".into(),
         ));
     }
-    if let Some(exposure) = config.exposure(store.identity().papers.is_some()) {
+    if let Some(exposure) = config.exposure(store.identity().node_credentials.is_some()) {
         tracing::warn!(%address, "{exposure}");
     }
     let health = Health::default();
@@ -274,7 +274,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let swept = store.clone();
     spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(swept, wall));
     let core = node::Config {
-        bootstraps: if config.bootstrap_unsaid && store.identity().papers.is_some() { vec![] } else { config.bootstrap.clone() },
+        bootstraps: if config.bootstrap_unsaid && store.identity().node_credentials.is_some() { vec![] } else { config.bootstrap.clone() },
         cluster: config.cluster.clone(),
         address: advertised.clone(),
         heartbeats: lan.is_some(),
@@ -282,13 +282,13 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
         found: config.found,
         standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
         voters: config.voters,
-        papers: store.identity().credentials(),
+        credentials: store.identity().credentials(),
     };
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
-    let settings = config.http_settings(&advertised, store.identity().papers.is_some(), admin_token(&dir, address)?);
+    let settings = config.http_settings(&advertised, store.identity().node_credentials.is_some(), admin_token(&dir, address)?);
     let (server, streams) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
     if let Some(renewer) = renewer {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
@@ -348,11 +348,11 @@ async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, S
 }
 
 /// Refuses an invitation that cannot be read, unless the node has joined already, and warns if the node needs a new one.
-fn check_papers(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
-    let Some(papers) = &identity.papers else {
+fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
+    let Some(node_credentials) = &identity.node_credentials else {
         return config.join.clone().transpose().map(|_| ()).map_err(|fault| StartError::Config(fault.to_string()));
     };
-    if !papers.admission.admits(papers.network, PublicKey(identity.public)) {
+    if !node_credentials.admission.admits(node_credentials.network, PublicKey(identity.public)) {
         tracing::warn!("this node has a new key, and its closed network does not know it: start it once with a new invitation (--join)");
     }
     Ok(())
@@ -412,7 +412,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
         let identity = node::Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
         let (members, contacts) = (read.members()?, read.contacts()?);
         let seed = clock::entropy().map_err(|error| StoreError(error.to_string()))?;
-        let core = node::Config { papers: read.identity().credentials(), ..core.clone() };
+        let core = node::Config { credentials: read.identity().credentials(), ..core.clone() };
         Node::new(core, identity, members, contacts, read.clone(), seed, clock.now())
     };
     let lan = lan.map(Lan::start).transpose().map_err(|error| StoreError(format!("cannot use the local network: {error}")))?;

@@ -74,7 +74,7 @@ impl<S: Store> Context<'_, S> {
 
     /// The key of the network, if it is closed.
     fn network(&self) -> Option<PublicKey> {
-        self.credentials.map(|credentials| credentials.papers.network)
+        self.credentials.map(|credentials| credentials.node.network)
     }
 
     /// The origin of the versions that this node's history decides.

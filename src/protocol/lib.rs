@@ -33,7 +33,7 @@
 //!
 //! | values | state machines | interfaces |
 //! |---|---|---|
-//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`object`], [`signing`], [`admission`], [`grant`], [`horizon`], [`conditional`], [`placement`] | [`records`], [`membership`], [`spread`], [`reconciliation`], [`snapshot`], [`transfer`], [`acks`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
+//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`object`], [`signing`], [`admission`], [`grant`], [`horizon`], [`conditional`], [`placement`] | [`records`], [`membership`], [`rumor_queues`], [`reconciliation`], [`snapshot`], [`transfer`], [`acks`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
 
 pub mod cas;
 pub mod history;

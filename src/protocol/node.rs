@@ -62,8 +62,8 @@ use crate::placement::transfer::Transfers;
 use crate::store::Store;
 use crate::sync::reconciliation::{Reconciliation, ReconciliationStep, Served};
 use crate::sync::records::Records;
+use crate::sync::rumors::RumorQueues;
 use crate::sync::snapshot::{Question, Snapshot};
-use crate::sync::spread::Spread;
 use crate::sync::visibility::Visibility;
 use crate::wire::{Envelope, VERSION};
 
@@ -95,7 +95,7 @@ pub struct Config {
     /// Most nodes that vote on messages; up to [`crate::history::epoch::MAX_VOTERS`].
     pub voters: usize,
     /// This node's place in a closed network; `None` in an open one.
-    pub papers: Option<Credentials>,
+    pub credentials: Option<Credentials>,
 }
 
 impl Config {
@@ -110,7 +110,7 @@ impl Config {
             found: false,
             standalone: false,
             voters: crate::history::epoch::MAX_VOTERS,
-            papers: None,
+            credentials: None,
         }
     }
 }
@@ -212,7 +212,7 @@ pub struct Node<S> {
     cas: Cas,
     visibility: Visibility,
     /// The oldest first.
-    showings: Vec<sync::Showing>,
+    visibility_waits: Vec<sync::VisibilityWait>,
     /// Failed calls about the history that the replica has not heard of yet.
     unanswered: Vec<(NodeId, Asked)>,
     uniqueness: Uniqueness,
@@ -223,7 +223,7 @@ pub struct Node<S> {
     probes: Probes,
     /// The peers that asked for a probe, and until when each must get an answer.
     vouches: Schedule<PeerCall>,
-    spread: Spread,
+    rumor_queues: RumorQueues,
     reconciliation: Reconciliation,
     served: Served,
     snapshot: Snapshot,
@@ -284,11 +284,11 @@ impl<S: Store> Node<S> {
             key: identity.key,
             proof: None,
         };
-        let me = if let Some(credentials) = &config.papers { credentials.sign_claim(me) } else { me };
+        let me = if let Some(credentials) = &config.credentials { credentials.sign_claim(me) } else { me };
         let hasher = ItemHasher::new(&config.cluster);
         // What the node knows from before it came into a closed network does not count there.
         let (own, mut members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == me.id);
-        members.retain(|member| config.papers.is_none() == member.proof.is_none());
+        members.retain(|member| config.credentials.is_none() == member.proof.is_none());
         Ok(Self {
             history: Replica::new(me.id, config.voters, store.history(), now.instant)?,
             history_clients: HistoryClients::new(
@@ -300,13 +300,13 @@ impl<S: Store> Node<S> {
             standalone: config.standalone && config.voters >= 3,
             cas: Cas::default(),
             visibility: Visibility::default(),
-            showings: vec![],
+            visibility_waits: vec![],
             unanswered: vec![],
             placement: Placement::new(config.placement, store.layout()?),
             ledger: Ledger::new(store.ledger()?),
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
-            credentials: config.papers,
+            credentials: config.credentials,
             allowances: Allowances::default(),
             clock: HybridClock::default(),
             membership: Membership::new(me, members, hasher, now.instant),
@@ -316,7 +316,7 @@ impl<S: Store> Node<S> {
             lan: config.heartbeats.then(|| Lan::new(now.instant)),
             probes: Probes::default(),
             vouches: Schedule::default(),
-            spread: Spread::default(),
+            rumor_queues: RumorQueues::default(),
             reconciliation: Reconciliation::default(),
             served: Served::default(),
             snapshot: Snapshot::default(),
@@ -415,12 +415,12 @@ impl<S: Store> Node<S> {
             self.history_clients.deadline(),
             self.cas.deadline(),
             self.visibility.deadline(),
-            self.showings.first().map(|showing| showing.until),
+            self.visibility_waits.first().map(|wait| wait.until),
             self.membership.deadline(),
             self.contacts.deadline(),
             self.probes.deadline(),
             self.vouches.first(),
-            self.spread.deadline(),
+            self.rumor_queues.deadline(),
             self.transfers.deadline(),
             self.placement.deadline(),
             self.copies.deadline(),
@@ -469,7 +469,7 @@ impl<S: Store> Node<S> {
         self.records.on_persisted(persist_id, &after.keys);
         self.on_history_persisted(now, persist_id, out)?;
         self.with_cas(now, out, |cas, cx| cas.on_persisted(cx, persist_id))?;
-        self.answer_showings(&after.keys, out)?;
+        self.answer_visibility_waits(&after.keys, out)?;
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
         out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
@@ -482,7 +482,7 @@ impl<S: Store> Node<S> {
             }
             self.counters.refutations += 1;
             out.push(Output::Event(Event::Refuted(incarnation)));
-            self.spread.tell_member(self.id(), None);
+            self.rumor_queues.tell_member(self.id(), None);
         }
         if let Some((call, written, key, copying)) = after.write {
             self.push_fresh(key, &[]);
@@ -530,7 +530,7 @@ impl<S: Store> Node<S> {
     fn end_waits(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
         self.cas.stop(out);
-        self.end_showings(Instant(u64::MAX), out);
+        self.end_visibility_waits(Instant(u64::MAX), out);
         self.placement.stop(out);
         self.end_copy_waits(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
@@ -591,7 +591,7 @@ impl<S: Store> Node<S> {
         self.history.check();
         self.lan.iter().for_each(Lan::check);
         self.probes.check();
-        self.spread.check();
+        self.rumor_queues.check();
         self.reconciliation.check();
         self.served.check();
         self.transfers.check();

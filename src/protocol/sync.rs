@@ -3,7 +3,7 @@
 pub(crate) mod merge;
 pub mod reconciliation;
 pub mod records;
+pub mod rumors;
 pub mod snapshot;
-pub mod spread;
 pub(crate) mod visibility;
 pub(crate) mod write;

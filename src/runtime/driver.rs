@@ -303,7 +303,7 @@ mod tests {
                 placement: Default::default(),
                 found: false,
                 voters: 3,
-                papers: None,
+                credentials: None,
             };
             Node::new(config, identity, vec![], vec![], read.clone(), [1; 32], clock.now())
         };

@@ -84,7 +84,7 @@ impl PeerContext {
     /// Makes a context for the node of that store.
     pub fn new(store: Store, driver: Handle, cluster: String, strangers: Arc<Strangers>, tasks: Tasks) -> Self {
         let [sending, sending_to_guests] = [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
-        let is_closed = store.identity().papers.is_some();
+        let is_closed = store.identity().node_credentials.is_some();
         Self {
             store,
             driver,

@@ -24,14 +24,14 @@ pub(super) const KIND: &str = "x-amz-checksum-type";
 pub(super) const FULL: &str = "FULL_OBJECT";
 pub(super) const COMPOSITE: &str = "COMPOSITE";
 
-/// See [`gossip_cdn_protocol::model::object::Object::facts`].
+/// See [`gossip_cdn_protocol::model::object::Object::system_metadata`].
 pub(super) type Metadata = BTreeMap<String, String>;
 
 /// Makes a value of `s3s` with the checksum among those facts. Its types have a field for each algorithm.
 macro_rules! with_checksum {
-    ($facts:expr, $name:ident { $($fields:tt)* }) => {{
+    ($system_metadata:expr, $name:ident { $($fields:tt)* }) => {{
         let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] =
-            $crate::checksums::Algorithm::ALL.map(|algorithm| $facts.get(algorithm.header()).cloned());
+            $crate::checksums::Algorithm::ALL.map(|algorithm| $system_metadata.get(algorithm.header()).cloned());
         s3s::dto::$name { checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256, $($fields)* }
     }};
 }
@@ -60,8 +60,8 @@ impl Algorithm {
     }
 
     /// The algorithm of the checksum among those facts.
-    pub(super) fn among(facts: &Metadata) -> Option<Self> {
-        Self::ALL.into_iter().find(|algorithm| facts.contains_key(algorithm.header()))
+    pub(super) fn among(system_metadata: &Metadata) -> Option<Self> {
+        Self::ALL.into_iter().find(|algorithm| system_metadata.contains_key(algorithm.header()))
     }
 
     /// The algorithm of the checksum that a request has, announces or asks for.

@@ -28,16 +28,16 @@ pub(super) async fn complete_multipart_upload(
     let input = request.input;
     let (uploads, upload) = (&call.service.multipart, UploadId::read(&input.upload_id)?.upload);
     let lock = uploads.lock(upload).await;
-    let facts = match uploads.completed(upload, &input.bucket, &input.key).await? {
-        Some(facts) => facts,
+    let system_metadata = match uploads.completed(upload, &input.bucket, &input.key).await? {
+        Some(system_metadata) => system_metadata,
         None => complete(call, &input, lock).await?,
     };
-    let (e_tag, checksum_type) = (noted_tag(&facts), facts.get(KIND).cloned().map(Into::into));
+    let (e_tag, checksum_type) = (noted_tag(&system_metadata), system_metadata.get(KIND).cloned().map(Into::into));
     let seen = call.request.connection_info();
     let location = Some(format!("{}://{}{}", seen.scheme(), seen.host(), call.request.uri().path()));
     let (bucket, key) = (Some(input.bucket), Some(input.key));
     Ok(S3Response::new(with_checksum!(
-        facts,
+        system_metadata,
         CompleteMultipartUploadOutput { bucket, key, location, e_tag, checksum_type, ..Default::default() }
     )))
 }
@@ -54,8 +54,8 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
         return Err(api_error!(InvalidRequest, "The parts have {size} bytes, which differs from the size in the request."));
     }
     if let Some((algorithm, sum)) = Algorithm::ALL.iter().find_map(|algorithm| Some((algorithm, call.header(algorithm.header())?))) {
-        let kind = plan.object.facts.remove(KIND).unwrap_or_else(|| if sum.contains('-') { COMPOSITE } else { FULL }.to_owned());
-        plan.object.facts = [(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)].into();
+        let kind = plan.object.system_metadata.remove(KIND).unwrap_or_else(|| if sum.contains('-') { COMPOSITE } else { FULL }.to_owned());
+        plan.object.system_metadata = [(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)].into();
     }
     let expected = Preconditions::of(call);
     let (condition, joining) = (expected.condition(call, bucket, key)?, join(call.service.blobs.clone(), upload.clone(), plan, parts));
@@ -76,7 +76,7 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
     let parts = named.map(|named| {
         let (number, tag) = (named.part_number.unwrap_or_default(), named.e_tag.as_ref().map(dto::ETag::value));
         let part = stored.binary_search_by_key(&number, |part| part.number.into()).ok().map(|at| stored[at].clone());
-        let part = part.filter(|part| part.facts.get(TAG).map(String::as_str) == tag);
+        let part = part.filter(|part| part.system_metadata.get(TAG).map(String::as_str) == tag);
         part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or has a different entity tag."))
     });
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
@@ -90,22 +90,25 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
 /// Makes one payload of the parts. The checksum in the plan is the expected one, or empty.
 async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart>) -> Result<Arrived, Error> {
     let Plan { mut object, media_type, .. } = plan;
-    let algorithm = Algorithm::among(&object.facts);
-    let composite = algorithm.filter(|_| object.facts.get(KIND).is_some_and(|kind| kind == COMPOSITE));
+    let algorithm = Algorithm::among(&object.system_metadata);
+    let composite = algorithm.filter(|_| object.system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE));
     let mut checksummer = Checksummer::new(algorithm.filter(|_| composite.is_none()));
     let bytes = stream::iter(0..parts.len()).flat_map(|at| upload.read_part(&parts[at])).map_err(upload_error);
     let stored = blobs.receive(bytes.inspect_ok(|chunk| checksummer.update(chunk)).boxed()).await?;
     if let Some((name, sum)) = composite.map_or_else(|| Ok(checksummer.finish()), |algorithm| sum_of_sums(algorithm, &parts))? {
-        let expected = object.facts.insert(name.clone(), sum.clone()).unwrap_or_default();
+        let expected = object.system_metadata.insert(name.clone(), sum.clone()).unwrap_or_default();
         // Some clients leave out the number of parts.
         if !expected.is_empty() && expected.split('-').next() != sum.split('-').next() {
             return Err(Error::Digest(name));
         }
     }
     let mut md5 = Md5::new();
-    parts.iter().filter_map(|part| u128::from_str_radix(part.facts.get(TAG)?, 16).ok()).for_each(|tag| md5.update(&tag.to_be_bytes()));
-    object.facts.insert(TAG.to_owned(), format!("{}-{}", hex(md5), parts.len()));
-    layout::note(&mut object.facts, &parts);
+    parts
+        .iter()
+        .filter_map(|part| u128::from_str_radix(part.system_metadata.get(TAG)?, 16).ok())
+        .for_each(|tag| md5.update(&tag.to_be_bytes()));
+    object.system_metadata.insert(TAG.to_owned(), format!("{}-{}", hex(md5), parts.len()));
+    layout::note(&mut object.system_metadata, &parts);
     Ok(Arrived::of_object(stored, media_type, object))
 }
 
@@ -113,7 +116,7 @@ async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart
 fn sum_of_sums(algorithm: Algorithm, parts: &[StoredPart]) -> Result<Option<(String, String)>, Error> {
     let mut checksummer = Checksummer::new(Some(algorithm));
     for part in parts {
-        let sum = part.facts.get(algorithm.header()).and_then(|sum| STANDARD.decode(sum).ok());
+        let sum = part.system_metadata.get(algorithm.header()).and_then(|sum| STANDARD.decode(sum).ok());
         checksummer
             .update(&sum.ok_or_else(|| Error::Part(format!("Part {} has a different kind of checksum than its upload.", part.number)))?);
     }

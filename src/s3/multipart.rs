@@ -19,8 +19,8 @@ pub(super) async fn create_multipart_upload(
     let (mut object, media_type) = described(call, &bucket, &key)?;
     if let Some(algorithm) = Algorithm::of(call)? {
         let is_full = algorithm == Algorithm::Crc64 || call.header(KIND) == Some(FULL);
-        object.facts.insert(KIND.to_owned(), if is_full { FULL } else { COMPOSITE }.to_owned());
-        object.facts.insert(algorithm.header().to_owned(), String::new());
+        object.system_metadata.insert(KIND.to_owned(), if is_full { FULL } else { COMPOSITE }.to_owned());
+        object.system_metadata.insert(algorithm.header().to_owned(), String::new());
     }
     let id = call.service.multipart.begin(Plan { object, media_type, begun: call.now() }).await?;
     let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(id.to_string()));
@@ -48,17 +48,17 @@ async fn put_part(
     while let Some(chunk) = chunks.next().await {
         part = part.write(&intake.take(chunk)?).await.map_err(upload_error)?;
     }
-    let facts = intake.finish(trailers).await?;
-    part.finish(number, call.now(), facts.clone()).await.map_err(upload_error)?;
-    Ok(facts)
+    let system_metadata = intake.finish(trailers).await?;
+    part.finish(number, call.now(), system_metadata.clone()).await.map_err(upload_error)?;
+    Ok(system_metadata)
 }
 
 pub(super) async fn upload_part(call: &Call, request: S3Request<dto::UploadPartInput>) -> Answer<dto::UploadPartOutput> {
     let dto::UploadPartInput { bucket, key, upload_id, part_number, body, .. } = request.input;
     let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
-    let intake = Intake::of_body(call, Algorithm::among(&plan.object.facts)).await?;
-    let facts = put_part(call, (upload, part_number), intake, chunks(body), request.trailing_headers).await?;
-    Ok(S3Response::new(with_checksum!(facts, UploadPartOutput { e_tag: noted_tag(&facts), ..Default::default() })))
+    let intake = Intake::of_body(call, Algorithm::among(&plan.object.system_metadata)).await?;
+    let system_metadata = put_part(call, (upload, part_number), intake, chunks(body), request.trailing_headers).await?;
+    Ok(S3Response::new(with_checksum!(system_metadata, UploadPartOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
 }
 
 pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::UploadPartCopyInput>) -> Answer<dto::UploadPartCopyOutput> {
@@ -75,9 +75,10 @@ pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::Upload
         Some(_) => return Err(api_error!(InvalidArgument, "Write the range of a copy as bytes=first-last.")),
     };
     let bytes = read::bytes(call, &found, range.clone()).await?;
-    let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.facts)).await?;
-    let facts = put_part(call, (upload, part_number), intake, bytes, None).await?;
-    let result = with_checksum!(facts, CopyPartResult { e_tag: noted_tag(&facts), last_modified: timestamp(call.now()) });
+    let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.system_metadata)).await?;
+    let system_metadata = put_part(call, (upload, part_number), intake, bytes, None).await?;
+    let result =
+        with_checksum!(system_metadata, CopyPartResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()) });
     Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }))
 }
 
@@ -88,7 +89,10 @@ pub(super) async fn list_parts(call: &Call, request: S3Request<dto::ListPartsInp
     let found = upload.parts(after, limit + 1).await.map_err(upload_error)?;
     let listed = |part: &StoredPart| {
         let (part_number, size) = (Some(part.number.into()), part.size.try_into().ok());
-        with_checksum!(part.facts, Part { e_tag: noted_tag(&part.facts), last_modified: timestamp(part.written), part_number, size })
+        with_checksum!(
+            part.system_metadata,
+            Part { e_tag: noted_tag(&part.system_metadata), last_modified: timestamp(part.written), part_number, size }
+        )
     };
     let parts: Vec<_> = found.iter().take(limit).map(listed).collect();
     Ok(S3Response::new(dto::ListPartsOutput {

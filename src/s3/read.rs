@@ -31,7 +31,7 @@ pub(super) fn tag_of(payload: &Payload) -> dto::ETag {
 }
 
 pub(super) fn metadata_of(payload: &Payload) -> &Metadata {
-    payload.object.as_ref().map_or(const { &Metadata::new() }, |object| &object.facts)
+    payload.object.as_ref().map_or(const { &Metadata::new() }, |object| &object.system_metadata)
 }
 
 /// Checks that a key and a version can name an object. The empty key holds the settings of the bucket.
@@ -70,7 +70,7 @@ pub(super) async fn bytes(
 
 /// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
 fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i32>) -> Result<(HeaderMap, Range<u64>), ApiError> {
-    let (Payload { size, media_type, object, .. }, facts) = (&found.payload, metadata_of(&found.payload));
+    let (Payload { size, media_type, object, .. }, system_metadata) = (&found.payload, metadata_of(&found.payload));
     let tag = format!("\"{}\"", tag_of(&found.payload).value());
     let mut headers = HeaderMap::with_capacity(8);
     add(&mut headers, "etag", &tag);
@@ -97,7 +97,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     };
     let is_wanted = range.is_none() && call.header("x-amz-checksum-mode").is_some();
     for (name, value) in
-        checksum.as_ref().or(is_wanted.then_some(facts)).into_iter().flatten().filter(|(name, _)| name.starts_with(CHECKSUM))
+        checksum.as_ref().or(is_wanted.then_some(system_metadata)).into_iter().flatten().filter(|(name, _)| name.starts_with(CHECKSUM))
     {
         add(&mut headers, name, value);
     }
@@ -112,10 +112,12 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
 
 /// The bytes and the checksum of a part; `None` if it is the whole object.
 fn part_of(found: &Found, number: i32, headers: &mut HeaderMap) -> Result<Option<(Range<u64>, Metadata)>, ApiError> {
-    let (facts, missing) = (metadata_of(&found.payload), || api_error!(InvalidPart, "The object has no part {number}."));
-    let Some(parts) = layout::parts(facts, found.payload.size) else { return if number == 1 { Ok(None) } else { Err(missing()) } };
+    let (system_metadata, missing) = (metadata_of(&found.payload), || api_error!(InvalidPart, "The object has no part {number}."));
+    let Some(parts) = layout::parts(system_metadata, found.payload.size) else {
+        return if number == 1 { Ok(None) } else { Err(missing()) };
+    };
     add(headers, "x-amz-mp-parts-count", &parts.len().to_string());
-    facts.get(KIND).inspect(|kind| add(headers, KIND, kind));
+    system_metadata.get(KIND).inspect(|kind| add(headers, KIND, kind));
     (1..).zip(parts).find(|(found, _)| *found == number).map(|(_, part)| Some(part)).ok_or_else(missing)
 }
 
@@ -157,11 +159,11 @@ pub(super) async fn get_object_attributes(
 ) -> Answer<dto::GetObjectAttributesOutput> {
     let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = request.input;
     let Found { version, payload, .. } = find(call, &bucket, &key, version_id.as_deref())?;
-    let (facts, limit) = (metadata_of(&payload), list::limit(max_parts)?);
-    let object_parts = layout::parts(facts, payload.size).map(|parts| {
+    let (system_metadata, limit) = (metadata_of(&payload), list::limit(max_parts)?);
+    let object_parts = layout::parts(system_metadata, payload.size).map(|parts| {
         let total_parts_count = parts.len().try_into().ok();
-        let listed = |(number, (range, facts)): (i32, (Range<u64>, Metadata))| {
-            with_checksum!(facts, ObjectPart { part_number: Some(number), size: (range.end - range.start).try_into().ok() })
+        let listed = |(number, (range, system_metadata)): (i32, (Range<u64>, Metadata))| {
+            with_checksum!(system_metadata, ObjectPart { part_number: Some(number), size: (range.end - range.start).try_into().ok() })
         };
         let parts: Vec<_> = (1..).zip(parts).filter(|(number, _)| Some(*number) > part_number_marker).take(limit).map(listed).collect();
         let next_part_number_marker = parts.last().and_then(|part| part.part_number);
@@ -169,7 +171,9 @@ pub(super) async fn get_object_attributes(
         dto::GetObjectAttributesParts { is_truncated, max_parts, next_part_number_marker, part_number_marker, parts, total_parts_count }
     });
     Ok(S3Response::new(dto::GetObjectAttributesOutput {
-        checksum: facts.get(KIND).map(|kind| with_checksum!(facts, Checksum { checksum_type: Some(kind.clone().into()) })),
+        checksum: system_metadata
+            .get(KIND)
+            .map(|kind| with_checksum!(system_metadata, Checksum { checksum_type: Some(kind.clone().into()) })),
         e_tag: Some(tag_of(&payload)),
         last_modified: timestamp(version.stamp.wall()),
         object_parts,

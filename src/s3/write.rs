@@ -48,8 +48,8 @@ pub(super) fn chunks(body: Option<dto::StreamingBlob>) -> impl Stream<Item = Res
     stream::iter(body).flatten().map_err(cut)
 }
 
-pub(super) fn noted_tag(facts: &Metadata) -> Option<dto::ETag> {
-    facts.get(TAG).cloned().map(dto::ETag::Strong)
+pub(super) fn noted_tag(system_metadata: &Metadata) -> Option<dto::ETag> {
+    system_metadata.get(TAG).cloned().map(dto::ETag::Strong)
 }
 
 /// Receives and publishes an object. Returns its facts.
@@ -61,21 +61,22 @@ async fn put(
     trailers: Option<TrailingHeaders>,
 ) -> Result<Metadata, ApiError> {
     let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
-    let mut facts = intake.finish(trailers).await?;
-    facts.extend(Algorithm::among(&facts).map(|_| (KIND.to_owned(), FULL.to_owned())));
-    object.facts = facts.clone();
+    let mut system_metadata = intake.finish(trailers).await?;
+    system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
+    object.system_metadata = system_metadata.clone();
     // A client may have removed the bucket while the bytes arrived.
     call.bucket(&object.bucket)?;
     let expected = Preconditions::of(call);
     let condition = expected.condition(call, &object.bucket, &object.key)?;
     let written = call.service.buckets.put(Arrived::of_object(stored, media_type, object), condition).await;
-    written.map(|()| facts).map_err(|error| unwritten(error, expected.tag.is_some()))
+    written.map(|()| system_metadata).map_err(|error| unwritten(error, expected.tag.is_some()))
 }
 
 pub(super) async fn put_object(call: &Call, request: S3Request<dto::PutObjectInput>) -> Answer<dto::PutObjectOutput> {
     let described = described(call, &request.input.bucket, &request.input.key)?;
-    let facts = put(call, described, Intake::of_body(call, None).await?, chunks(request.input.body), request.trailing_headers).await?;
-    Ok(S3Response::new(with_checksum!(facts, PutObjectOutput { e_tag: noted_tag(&facts), ..Default::default() })))
+    let system_metadata =
+        put(call, described, Intake::of_body(call, None).await?, chunks(request.input.body), request.trailing_headers).await?;
+    Ok(S3Response::new(with_checksum!(system_metadata, PutObjectOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
 }
 
 /// Reads the source like an upload. The store keeps equal bytes once, so the copy takes no room.
@@ -91,9 +92,13 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
         (object.headers, media_type) = (source.headers, found.payload.media_type.clone());
     }
     let bytes = read::bytes(call, &found, 0..size).await?;
-    let facts = put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.facts)).await?, bytes, None).await?;
-    let result =
-        with_checksum!(facts, CopyObjectResult { e_tag: noted_tag(&facts), last_modified: timestamp(call.now()), checksum_type: None });
+    let system_metadata =
+        put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.system_metadata)).await?, bytes, None)
+            .await?;
+    let result = with_checksum!(
+        system_metadata,
+        CopyObjectResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()), checksum_type: None }
+    );
     Ok(S3Response::new(dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
 }
 

@@ -70,7 +70,7 @@ impl BucketConfig {
 impl Buckets {
     /// The buckets of the node's own owner.
     pub fn new(store: Store, blobs: Blobs) -> Self {
-        let owner = store.identity().papers.map_or(OwnerId::FOUNDER, |papers| papers.admission.owner());
+        let owner = store.identity().node_credentials.map_or(OwnerId::FOUNDER, |node_credentials| node_credentials.admission.owner());
         Self { store, blobs, owner }
     }
 
@@ -98,16 +98,19 @@ impl Buckets {
     /// The bucket of that name.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
         let record = self.store.blob(self.id(name, ""))?.unwrap_or_default();
-        let live = record.versions().iter().map_while(|version| Some((version.stamp, &version.content.payload()?.object.as_ref()?.facts)));
-        let Some((stamp, facts)) = live.min_by_key(|(_, facts)| facts.is_empty()) else {
+        let live = record
+            .versions()
+            .iter()
+            .map_while(|version| Some((version.stamp, &version.content.payload()?.object.as_ref()?.system_metadata)));
+        let Some((stamp, system_metadata)) = live.min_by_key(|(_, system_metadata)| system_metadata.is_empty()) else {
             return Ok(self.first_stamp(name)?.map(|stamp| Bucket {
                 name: name.to_owned(),
                 created: stamp.wall(),
                 config: BucketConfig::default(),
             }));
         };
-        let created = facts.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(stamp.wall(), WallTime).min(stamp.wall());
-        Ok(Some(Bucket { name: name.to_owned(), created, config: BucketConfig::decode(facts) }))
+        let created = system_metadata.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(stamp.wall(), WallTime).min(stamp.wall());
+        Ok(Some(Bucket { name: name.to_owned(), created, config: BucketConfig::decode(system_metadata) }))
     }
 
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
@@ -126,7 +129,7 @@ impl Buckets {
     /// Opens a bucket to clients without a token, or closes it.
     pub async fn set_public(&self, name: &str, is_public: bool) -> Result<(), Error> {
         let Bucket { created, config, .. } = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        self.write_settings(Object { facts: BucketConfig { is_public, ..config }.encode(created), ..Object::new(name, "") }).await
+        self.write_settings(Object { system_metadata: BucketConfig { is_public, ..config }.encode(created), ..Object::new(name, "") }).await
     }
 
     /// Removes an empty bucket.

@@ -109,10 +109,10 @@ impl MultipartUploads {
     /// The metadata of the key's object, if an earlier request made it from that upload.
     pub async fn completed(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Metadata>, Error> {
         let object = self.buckets.object(bucket, key)?.and_then(|(_, payload)| payload.object);
-        let Some(object) = object.filter(|object| object.facts.get(UPLOAD) == Some(&upload.to_string())) else { return Ok(None) };
+        let Some(object) = object.filter(|object| object.system_metadata.get(UPLOAD) == Some(&upload.to_string())) else { return Ok(None) };
         self.buckets.confirm(bucket, key).await?;
         remove(&self.store.multipart(upload)).await;
-        Ok(Some(object.facts))
+        Ok(Some(object.system_metadata))
     }
 
     /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
@@ -128,7 +128,7 @@ impl MultipartUploads {
         let work = self.tasks.spawn(async move {
             let _held = (lock, permit);
             let mut arrived = join.await?;
-            let metadata = &mut arrived.object.get_or_insert_default().facts;
+            let metadata = &mut arrived.object.get_or_insert_default().system_metadata;
             metadata.insert(UPLOAD.to_owned(), upload.id.to_string());
             let metadata = metadata.clone();
             buckets.put(arrived, condition).await?;

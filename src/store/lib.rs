@@ -66,7 +66,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, Papers};
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
@@ -185,21 +185,22 @@ pub struct Identity {
     /// The incarnation number, greater than every earlier one.
     pub incarnation: u64,
     /// Its place in a closed network; `None` in an open one.
-    pub papers: Option<Papers>,
+    pub node_credentials: Option<NodeCredentials>,
 }
 
 impl Identity {
-    /// The identity of the node with that key and incarnation. `papers` are those that it had before.
-    fn new(secret: [u8; 32], incarnation: u64, papers: Option<&Papers>, entry: Option<&Enrolment>) -> Self {
+    /// The identity of the node with that key and incarnation. `node_credentials` are those that it had before.
+    fn new(secret: [u8; 32], incarnation: u64, node_credentials: Option<&NodeCredentials>, entry: Option<&Enrolment>) -> Self {
         let key = SecretKey::from(secret);
-        let papers = papers.map(|papers| papers.renewed(&key, entry)).or_else(|| Some(entry?.papers(&key)));
-        let PublicKey(public) = papers.as_ref().map_or(key.public(), |papers| papers.first);
-        Self { secret, public, id: NodeId::from_public_key(&public), incarnation, papers }
+        let node_credentials =
+            node_credentials.map(|node_credentials| node_credentials.renewed(&key, entry)).or_else(|| Some(entry?.node_credentials(&key)));
+        let PublicKey(public) = node_credentials.as_ref().map_or(key.public(), |node_credentials| node_credentials.first);
+        Self { secret, public, id: NodeId::from_public_key(&public), incarnation, node_credentials }
     }
 
     /// What the core needs to sign; `None` in an open network.
     pub fn credentials(self) -> Option<Credentials> {
-        Some(Credentials { papers: self.papers?, key: self.secret.into() })
+        Some(Credentials { node: self.node_credentials?, key: self.secret.into() })
     }
 }
 

@@ -52,8 +52,9 @@ pub struct StoredPart {
     pub size: u64,
     /// When it was uploaded.
     pub written: WallTime,
-    /// Its entity tag and checksum, as in [`Object::facts`].
-    pub facts: BTreeMap<String, String>,
+    /// Its entity tag and checksum, as in [`Object::system_metadata`].
+    #[serde(rename = "facts")]
+    pub system_metadata: BTreeMap<String, String>,
     hash: ContentHash,
 }
 
@@ -175,11 +176,11 @@ impl PartWriter {
     }
 
     /// Makes the part durable. It replaces an earlier one of that number.
-    pub async fn finish(mut self: Box<Self>, number: u16, written: WallTime, facts: BTreeMap<String, String>) -> io::Result<()> {
+    pub async fn finish(mut self: Box<Self>, number: u16, written: WallTime, system_metadata: BTreeMap<String, String>) -> io::Result<()> {
         blocking(move || {
             self.spill()?;
             let (size, hash) = (self.hasher.count(), ContentHash(self.hasher.finalize().into()));
-            let json = serde_json::to_vec(&StoredPart { number, size, written, facts, hash })?;
+            let json = serde_json::to_vec(&StoredPart { number, size, written, system_metadata, hash })?;
             self.file.file.write_all_at(&[&json[..], &(json.len() as u64).to_be_bytes()].concat(), size)?;
             self.file.keep(&self.upload.dir(), &number.to_string())
         })

@@ -89,7 +89,7 @@ pub(super) fn index_key(owner: OwnerId, bucket: &str, key: &str) -> Vec<u8> {
 pub(super) fn index_value(stamp: Stamp, payload: &Payload, object: &Object) -> Vec<u8> {
     let mut bytes = [&stamp.0.to_be_bytes()[..], &payload.hash.0].concat();
     write_number(&mut bytes, payload.size);
-    write_text(&mut bytes, object.facts.get(TAG).map_or("", String::as_str));
+    write_text(&mut bytes, object.system_metadata.get(TAG).map_or("", String::as_str));
     bytes
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_protocol::model::admission::{Enrolment, Papers};
+use gossip_cdn_protocol::model::admission::{Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
@@ -258,32 +258,34 @@ fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
         Some(secret) => (secret, rows.meta::<u64>(tables::INCARNATION)?.unwrap_or_default()),
         None => (options.fresh_key, 0),
     };
-    let papers = rows.meta::<Papers>(tables::CREDENTIALS)?;
-    Ok(Identity::new(secret, incarnation.saturating_add(1), papers.as_ref(), options.entry.as_ref()))
+    let node_credentials = rows.meta::<NodeCredentials>(tables::CREDENTIALS)?;
+    Ok(Identity::new(secret, incarnation.saturating_add(1), node_credentials.as_ref(), options.entry.as_ref()))
 }
 
 /// The same node with another key.
 fn rotated(identity: Identity, secret: [u8; 32]) -> Result<Identity, OpenError> {
-    let papers = identity.papers.and_then(|papers| papers.rotated(&identity.secret.into(), SecretKey::from(secret).public()));
-    Ok(Identity { secret, papers: Some(papers.ok_or(OpenError::NoSuccessor)?), ..identity })
+    let node_credentials = identity
+        .node_credentials
+        .and_then(|node_credentials| node_credentials.rotated(&identity.secret.into(), SecretKey::from(secret).public()));
+    Ok(Identity { secret, node_credentials: Some(node_credentials.ok_or(OpenError::NoSuccessor)?), ..identity })
 }
 
 /// Whether what the folder holds allows the node the place in a network that it is about to take.
 fn check_entry(rows: &View, identity: &Identity) -> Result<Result<(), OpenError>, Error> {
     let usage: Usage = rows.meta(tables::USAGE)?.unwrap_or_default();
     let brings_blobs = usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::CREDENTIALS)?;
-    Ok(match &identity.papers {
+    Ok(match &identity.node_credentials {
         // It must not become a node of an open network unasked.
         None if rows.has(tables::META, tables::OLDER_CREDENTIALS)? => Err(OpenError::OlderNetwork),
-        Some(papers) if brings_blobs && papers.admission.owner() != OwnerId::FOUNDER => Err(OpenError::NotEmpty),
+        Some(node_credentials) if brings_blobs && node_credentials.admission.owner() != OwnerId::FOUNDER => Err(OpenError::NotEmpty),
         Some(_) | None => Ok(()),
     })
 }
 
 /// The addresses of members in an invitation that the node has taken; `None` without one.
 fn invited(identity: &Identity, entry: Option<&Enrolment>) -> Result<Option<Vec<String>>, OpenError> {
-    match (&identity.papers, entry) {
-        (Some(papers), Some(Enrolment::Invited(invitation))) if papers.fit(invitation) => {
+    match (&identity.node_credentials, entry) {
+        (Some(node_credentials), Some(Enrolment::Invited(invitation))) if node_credentials.fit(invitation) => {
             Ok(Some(invitation.entrances.iter().map(|entrance| entrance.address.clone()).collect()))
         }
         (Some(_), Some(Enrolment::Invited(_))) => Err(OpenError::OtherNetwork),

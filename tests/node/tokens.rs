@@ -327,12 +327,12 @@ fn nothing_of_one_owner_holds_at_the_node_of_another() {
 fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
     let invitation = run(node, &[&["invite"], flags].concat()).trim().rsplit(' ').next().unwrap().parse().unwrap();
     let key = [seed; 32].into();
-    Credentials { papers: Enrolment::Invited(invitation).papers(&key), key }
+    Credentials { node: Enrolment::Invited(invitation).node_credentials(&key), key }
 }
 
 /// Shows the claim of a played node. Returns the base URL by which it calls.
 fn enter(node: &Node, credentials: &Credentials) -> String {
-    let (key, address) = (credentials.papers.first, "http://127.0.0.1:9".to_owned());
+    let (key, address) = (credentials.node.first, "http://127.0.0.1:9".to_owned());
     let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
     let base = Voice::new(credentials.key.to_bytes()).to(node);
     call(&base, "members", &json!({"members": [credentials.sign_claim(claim)], "full": true}));
@@ -373,11 +373,11 @@ fn a_replaced_key_keeps_its_tokens_and_links_and_signs_no_new_token() {
     assert_eq!([status(&before), status(&token(&node, &[])), node.get_with(&link, &[ELSEWHERE]).status], [200; 3]);
 
     let (old, key) = (invited(&node, &[], 1), SecretKey::from([2; 32]));
-    let grant = Grant { id: GrantId(1), issuer: NodeId::from_public_key(&old.papers.first.0), ..SignedGrant::read(&before).unwrap().grant };
+    let grant = Grant { id: GrantId(1), issuer: NodeId::from_public_key(&old.node.first.0), ..SignedGrant::read(&before).unwrap().grant };
     let unlisted = grant.sign(&old.key).to_string();
     enter(&node, &old);
     assert_eq!(status(&unlisted), 200);
-    enter(&node, &Credentials { papers: old.papers.rotated(&old.key, key.public()).unwrap(), key });
+    enter(&node, &Credentials { node: old.node.rotated(&old.key, key.public()).unwrap(), key });
     assert_eq!(status(&unlisted), 401);
 }
 

@@ -154,7 +154,12 @@ fn is_of(member: &Member, guest: &str) -> bool {
 fn owner_key(service: &Service) -> Result<OwnerKey, Error> {
     let why = "Only a node that holds its owner's key can do that: the one that was started with --closed, a guest's first node, or one \
                that joined with the output of `gossip-cdn key backup`. An open network needs no invitations.";
-    service.store.identity().papers.and_then(|papers| papers.owner_key()).ok_or_else(|| Error::Conflict("no-owner-key", why.to_owned()))
+    service
+        .store
+        .identity()
+        .node_credentials
+        .and_then(|node_credentials| node_credentials.owner_key())
+        .ok_or_else(|| Error::Conflict("no-owner-key", why.to_owned()))
 }
 
 /// All members, this node first.

@@ -19,16 +19,16 @@
 //!
 //! Every signature covers a text that says what is signed, the network's key, and binary fields.
 
+mod credentials;
 mod invitation;
-mod papers;
 mod proof;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::credentials::{Credentials, Enrolment, NodeCredentials, OwnerKey};
 pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
-pub use self::papers::{Credentials, Enrolment, OwnerKey, Papers};
 pub use self::proof::{Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::member::Member;

@@ -142,7 +142,7 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
     }
     if let Some(object) = object {
         number(hasher, object.headers.len() as u64);
-        number(hasher, object.facts.len() as u64);
+        number(hasher, object.system_metadata.len() as u64);
     }
     for text in version.more.iter().flat_map(|(name, text)| [name, text]).chain(object.into_iter().flat_map(Object::texts)) {
         number(hasher, text.len() as u64);

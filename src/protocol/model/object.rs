@@ -18,13 +18,13 @@ use crate::model::version::Content;
 
 /// Longest key, in bytes, as in S3.
 pub const MAX_KEY: usize = 1024;
-/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::facts`] may have as many.
+/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::system_metadata`] may have as many.
 pub const MAX_HEADERS: usize = 8 << 10;
 /// The headers that an object keeps, besides those that begin with [`USER_HEADERS`].
 pub const HEADERS: [&str; 5] = ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
 /// The beginning of the headers that users invent.
 pub const USER_HEADERS: &str = "x-amz-meta-";
-/// In [`Object::facts`]: the entity tag that S3 clients get, without its quotation marks.
+/// In [`Object::system_metadata`]: the entity tag that S3 clients get, without its quotation marks.
 pub const TAG: &str = "etag";
 /// The bit of a GUID's ninth byte that marks an object.
 const MARK: u8 = 0b10_0000;
@@ -40,8 +40,8 @@ pub struct Object {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
     /// What the node noted: the entity tag, checksums and sizes of parts, or the settings of a bucket.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub facts: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", rename = "facts")]
+    pub system_metadata: BTreeMap<String, String>,
 }
 
 /// Why an object cannot be written.
@@ -91,16 +91,16 @@ impl Object {
         if self.key.len() > MAX_KEY || has_control(&self.key, b"\t\n\r") || self.key.split('/').any(|part| matches!(part, "." | "..")) {
             return Err(ObjectError::Key);
         }
-        if [&self.headers, &self.facts].into_iter().any(|map| texts(map).map(String::len).sum::<usize>() > MAX_HEADERS) {
+        if [&self.headers, &self.system_metadata].into_iter().any(|map| texts(map).map(String::len).sum::<usize>() > MAX_HEADERS) {
             return Err(ObjectError::HeadersTooLarge);
         }
-        let is_plain = texts(&self.headers).chain(texts(&self.facts)).all(|text| !has_control(text, b"\t"));
+        let is_plain = texts(&self.headers).chain(texts(&self.system_metadata)).all(|text| !has_control(text, b"\t"));
         if is_plain && self.headers.keys().all(|name| is_kept_header(name)) { Ok(()) } else { Err(ObjectError::Header) }
     }
 
     /// All its texts, in a fixed order.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &String> {
-        [&self.bucket, &self.key].into_iter().chain(texts(&self.headers)).chain(texts(&self.facts))
+        [&self.bucket, &self.key].into_iter().chain(texts(&self.headers)).chain(texts(&self.system_metadata))
     }
 }
 

@@ -17,7 +17,7 @@ use crate::model::time::{Instant, Now};
 use crate::node::trust::Informant;
 use crate::node::{After, Node, Purpose, refuse};
 use crate::store::Store;
-use crate::sync::spread::{FAN_OUT, MAX_PUSHED_ON};
+use crate::sync::rumors::{FAN_OUT, MAX_PUSHED_ON};
 use crate::wire::{Answer, Heartbeat, Introduction, Join, MembersRequest, Probe, Probed, Request, Rumors, VERSION};
 
 /// Most probes under way on behalf of other nodes. Beyond that, this node answers at once that it does not reach the
@@ -37,10 +37,10 @@ impl<S: Store> Node<S> {
                 self.counters.suspicions_false += 1;
                 out.push(Output::Event(Event::MemberChanged(from, MemberState::Alive)));
                 if let Some(suspicion) = suspicion {
-                    self.spread.push_suspicion(from, suspicion);
+                    self.rumor_queues.push_suspicion(from, suspicion);
                 }
             }
-            Heard::Mistaken => self.spread.push_member(from, from),
+            Heard::Mistaken => self.rumor_queues.push_member(from, from),
         }
     }
 
@@ -55,14 +55,14 @@ impl<S: Store> Node<S> {
     pub(super) fn merge_members(&mut self, now: Now, from: NodeId, claims: Vec<Member>, out: &mut Outbox) {
         let changed = self.take_members(now, Informant::Node(from), claims, out);
         if changed.len() <= MAX_PUSHED_ON {
-            changed.into_iter().for_each(|id| self.spread.tell_member(id, Some(from)));
+            changed.into_iter().for_each(|id| self.rumor_queues.tell_member(id, Some(from)));
         }
     }
 
     /// Merges claims and suspicions that another node pushed, and pushes on those that are new here.
     pub(super) fn on_member_rumors(&mut self, now: Now, from: NodeId, members: Vec<Member>, suspicions: Vec<Suspicion>, out: &mut Outbox) {
         for id in self.take_members(now, Informant::Node(from), members, out) {
-            self.spread.tell_member(id, Some(from));
+            self.rumor_queues.tell_member(id, Some(from));
         }
         // This node does not probe the suspects because of others' suspicions: if every node did, there would be a storm
         // of probes.
@@ -132,9 +132,9 @@ impl<S: Store> Node<S> {
 
     /// Pushes news of members to a few random live peers when it is due.
     pub(super) fn push_news(&mut self, now: Now) {
-        let Some(news) = self.spread.due_news(now.instant) else { return };
+        let Some(news) = self.rumor_queues.due_news(now.instant) else { return };
         for peer in self.membership.pick_some(FAN_OUT, &news.except(), &mut self.rng) {
-            self.spread.push_news(peer, &news);
+            self.rumor_queues.push_news(peer, &news);
         }
     }
 
@@ -210,7 +210,7 @@ impl<S: Store> Node<S> {
         // A node that calls a suspect tells it of the suspicion, so that it can refute it sooner (Lifeguard's buddy
         // system, section IV-C).
         if let Some(suspicion) = self.membership.suspicion(peer) {
-            self.spread.push_suspicion(peer, suspicion);
+            self.rumor_queues.push_suspicion(peer, suspicion);
         }
     }
 
@@ -279,7 +279,7 @@ impl<S: Store> Node<S> {
             Doubt::Raised => out.push(Output::Event(Event::MemberChanged(suspicion.id, MemberState::Suspect))),
             Doubt::Confirmed => self.counters.confirmations += 1,
         }
-        self.spread.tell_suspicion(suspicion, from);
+        self.rumor_queues.tell_suspicion(suspicion, from);
     }
 
     /// Calls the members that this node itself suspects, and tells them of the suspicion.
@@ -296,7 +296,7 @@ impl<S: Store> Node<S> {
         self.counters.deaths += dead.len() as u64;
         let ids: Vec<NodeId> = dead.iter().map(|member| member.id).collect();
         self.keep_members(dead, None, out);
-        ids.into_iter().for_each(|id| self.spread.tell_member(id, None));
+        ids.into_iter().for_each(|id| self.rumor_queues.tell_member(id, None));
     }
 
     /// A peer asks whether this node reaches another one. Returns the answer, or `None` if it has to wait for that
@@ -520,7 +520,7 @@ impl<S: Store> Node<S> {
             Err(error) => out.push(Output::Reply(call, Reply::Forget(Err(error)))),
             Ok(member) => {
                 out.push(Output::Event(Event::MemberChanged(id, member.state)));
-                self.spread.tell_member(id, None);
+                self.rumor_queues.tell_member(id, None);
                 let after = After { forgotten: Some((call, member.clone())), ..After::default() };
                 self.persist(Persist { members: vec![member], ..Persist::default() }, after, out);
             }

@@ -260,7 +260,7 @@ impl<S: Store> Node<S> {
             (Purpose::Placement(peer, asked), answer) if asked.expects(&answer) => {
                 self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, Some(answer)))
             }
-            (Purpose::Rumors(peer), Answer::Taken(_)) => self.spread.on_ended(peer, true),
+            (Purpose::Rumors(peer), Answer::Taken(_)) => self.rumor_queues.on_ended(peer, true),
             (Purpose::Show(peer), Answer::Taken(_)) => self.visibility.on_ended(peer, true, out),
             (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.entries, out),
             (Purpose::Acks(_), Answer::Taken(_)) => {}
@@ -288,7 +288,7 @@ impl<S: Store> Node<S> {
             Purpose::Reconcile(_, step) => self.on_step_failed(&step, &error),
             Purpose::Snapshot(peer, asked) => self.on_no_snapshot(now, peer, asked, &error),
             Purpose::History(peer, asked) => self.unanswered.push((peer, asked)),
-            Purpose::Rumors(peer) => self.spread.on_ended(peer, false),
+            Purpose::Rumors(peer) => self.rumor_queues.on_ended(peer, false),
             Purpose::Show(peer) => self.visibility.on_ended(peer, false, out),
             Purpose::Placement(peer, asked) => self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, None)),
             Purpose::Holds(_, call) => self.on_search_answer(call, None, out),

@@ -23,8 +23,8 @@ use crate::store::Store;
 use crate::sync::merge::{Present, merged};
 use crate::sync::reconciliation::{BUSY, MAX_CALLS_AT_ONCE, ReconciliationStep, fill, records_of};
 use crate::sync::records::MAX_PENDING;
+use crate::sync::rumors::FAN_OUT;
 use crate::sync::snapshot::{MAX_SOURCES, Question, may_take};
-use crate::sync::spread::FAN_OUT;
 use crate::sync::visibility::VISIBILITY_TIMEOUT;
 use crate::wire::{
     Answer, Compared, Digest, FIRST_CELLS, MAX_RECORDS, RECORDS_BUDGET, RecordEntry, RecordsAnswer, RecordsRequest, Request, Rumors,
@@ -57,7 +57,7 @@ pub(super) enum Via {
 
 /// A peer's call that waits for this node's disk.
 #[derive(Debug)]
-pub(super) struct Showing {
+pub(super) struct VisibilityWait {
     call: PeerCall,
     account: NodeId,
     pub(super) until: Instant,
@@ -380,7 +380,7 @@ impl<S: Store> Node<S> {
         }
         self.want_payloads(now, from, &changes, via)?;
         self.persist_records(changes, false, After::default(), out);
-        let few = keys.len() <= crate::sync::spread::MAX_PUSHED_ON;
+        let few = keys.len() <= crate::sync::rumors::MAX_PUSHED_ON;
         if via == Via::Rumor || via == Via::Given && few {
             for key in &keys {
                 self.push_fresh(*key, &[from]);
@@ -413,8 +413,8 @@ impl<S: Store> Node<S> {
     }
 
     /// Calls the members for which clients wait.
-    pub(super) fn show_records(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        self.end_showings(now.instant, out);
+    pub(super) fn push_for_visibility(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+        self.end_visibility_waits(now.instant, out);
         for member in self.visibility.ready() {
             let (mut records, mut bytes) = (Vec::new(), 0);
             while records.len() < MAX_RECORDS
@@ -435,9 +435,9 @@ impl<S: Store> Node<S> {
     }
 
     /// Ends the waits of clients and peers that are over by then.
-    pub(super) fn end_showings(&mut self, now: Instant, out: &mut Outbox) {
+    pub(super) fn end_visibility_waits(&mut self, now: Instant, out: &mut Outbox) {
         self.visibility.on_deadline(now, out);
-        out.extend(self.showings.extract_if(.., |showing| showing.until <= now).map(|showing| Output::Answer(showing.call, Err(BUSY))));
+        out.extend(self.visibility_waits.extract_if(.., |wait| wait.until <= now).map(|wait| Output::Answer(wait.call, Err(BUSY))));
     }
 
     pub(super) fn on_show(&mut self, now: Now, from: NodeId, call: PeerCall, show: Show, out: &mut Outbox) -> Result<(), StoreError> {
@@ -448,31 +448,31 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         let account = self.membership.account(from);
-        let is_full = self.showings.len() >= MAX_CALLS
-            || self.showings.iter().filter(|showing| showing.account == account).count() >= MAX_CALLS_OF_ONE;
+        let is_full = self.visibility_waits.len() >= MAX_CALLS
+            || self.visibility_waits.iter().filter(|wait| wait.account == account).count() >= MAX_CALLS_OF_ONE;
         if is_full || self.leaving || !self.records.has_room_on_disk(0) {
             out.push(Output::Answer(call, Err(BUSY)));
             return Ok(());
         }
         let keys: Vec<RecordKey> = lacking.keys().copied().collect();
-        self.showings.push(Showing { call, account, until: now.instant + VISIBILITY_TIMEOUT, lacking });
-        self.answer_showings(&keys, out)
+        self.visibility_waits.push(VisibilityWait { call, account, until: now.instant + VISIBILITY_TIMEOUT, lacking });
+        self.answer_visibility_waits(&keys, out)
     }
 
     /// Looks these records up in the store, and answers the calls that lack nothing any more.
-    pub(super) fn answer_showings(&mut self, keys: &[RecordKey], out: &mut Outbox) -> Result<(), StoreError> {
-        for showing in &mut self.showings {
+    pub(super) fn answer_visibility_waits(&mut self, keys: &[RecordKey], out: &mut Outbox) -> Result<(), StoreError> {
+        for wait in &mut self.visibility_waits {
             for key in keys {
-                let Some(shown) = showing.lacking.get(key) else { continue };
+                let Some(shown) = wait.lacking.get(key) else { continue };
                 let stored = self.records.store().record(*key)?.unwrap_or_default();
                 if shown.versions().iter().all(|version| stored.covers(version)) || is_planted(Bug::VisibleEarly) {
-                    showing.lacking.remove(key);
+                    wait.lacking.remove(key);
                 }
             }
         }
-        let is_done = |showing: &mut Showing| showing.lacking.is_empty() && self.renounced.is_none();
-        for showing in self.showings.extract_if(.., is_done).collect::<Vec<_>>() {
-            out.push(Output::Answer(showing.call, Ok(self.envelope(Answer::Taken(Taken {})))));
+        let is_done = |wait: &mut VisibilityWait| wait.lacking.is_empty() && self.renounced.is_none();
+        for wait in self.visibility_waits.extract_if(.., is_done).collect::<Vec<_>>() {
+            out.push(Output::Answer(wait.call, Ok(self.envelope(Answer::Taken(Taken {})))));
         }
         Ok(())
     }
@@ -510,26 +510,26 @@ impl<S: Store> Node<S> {
         let mut except = except.to_vec();
         except.extend(origins.unwrap_or_default());
         for peer in self.membership.pick_some(FAN_OUT, &except, &mut self.rng) {
-            self.spread.push(peer, key, None);
+            self.rumor_queues.push(peer, key, None);
         }
     }
 
     pub(super) fn send_rumors(&mut self, out: &mut Outbox) -> Result<(), StoreError> {
-        for peer in self.spread.ready() {
+        for peer in self.rumor_queues.ready() {
             let Some(target) = self.membership.target(peer) else {
-                self.spread.on_ended(peer, false);
+                self.rumor_queues.on_ended(peer, false);
                 continue;
             };
-            let batch = self.spread.take(peer, MAX_RECORDS);
+            let batch = self.rumor_queues.take(peer, MAX_RECORDS);
             let mut keys: VecDeque<RecordKey> = batch.keys.into();
             let records = fill(&mut keys, &self.records)?;
             // Records that wait for the disk are pushed again once it has them. The rest goes with the next call.
             let (acks, later) = batch.acks.into_iter().partition(|ack| records.iter().any(|entry| entry.id == ack.id));
-            self.spread.put_back(peer, keys, Vec::from_iter::<Vec<_>>(later));
+            self.rumor_queues.put_back(peer, keys, Vec::from_iter::<Vec<_>>(later));
             let members: Vec<Member> = batch.members.iter().filter_map(|id| self.membership.claim(*id)).collect();
             let suspicions = batch.suspicions;
             if records.is_empty() && members.is_empty() && suspicions.is_empty() {
-                self.spread.on_ended(peer, true);
+                self.rumor_queues.on_ended(peer, true);
                 continue;
             }
             self.call(target, Request::Rumors(Rumors { records, acks, members, suspicions }), Purpose::Rumors(peer), out);

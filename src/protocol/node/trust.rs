@@ -40,7 +40,7 @@ pub(super) enum Informant {
 impl<S: Store> Node<S> {
     /// The key of the network, if it is closed.
     pub fn network(&self) -> Option<PublicKey> {
-        self.credentials.as_ref().map(|credentials| credentials.papers.network)
+        self.credentials.as_ref().map(|credentials| credentials.node.network)
     }
 
     /// The member that has this key now. A key is named by the id made from it.
@@ -142,7 +142,7 @@ impl<S: Store> Node<S> {
     }
 
     fn is_entrance(&self, node: NodeId) -> bool {
-        self.credentials.iter().flat_map(|credentials| &credentials.papers.entrances).any(|entrance| entrance.is(node))
+        self.credentials.iter().flat_map(|credentials| &credentials.node.entrances).any(|entrance| entrance.is(node))
     }
 
     fn is_proven(&self, claim: &Member) -> bool {
@@ -263,7 +263,7 @@ impl<S: Store> Node<S> {
         self.expel_with_owners(now, &mut members, out);
         for member in &members {
             out.push(Output::Event(Event::MemberChanged(member.id, member.state)));
-            self.spread.tell_member(member.id, None);
+            self.rumor_queues.tell_member(member.id, None);
         }
         self.persist(Persist { members, ..Persist::default() }, After { forgotten: Some((call, member)), ..After::default() }, out);
     }
@@ -292,7 +292,7 @@ impl<S: Store> Node<S> {
     pub(super) fn tell_expelled(&mut self, now: Now, key: NodeId) {
         if let Some(member) = self.membership.caller(key).filter(|_| now.instant >= self.next_proof) {
             self.next_proof = now.instant + PROOF_INTERVAL;
-            self.spread.push_member(member.id, member.id);
+            self.rumor_queues.push_member(member.id, member.id);
         }
     }
 

@@ -27,7 +27,7 @@ impl<S: Store> Node<S> {
         self.reconcile(now, out)?;
         self.propose_writes(now, out)?;
         self.keep_history(now, out);
-        self.show_records(now, out)?;
+        self.push_for_visibility(now, out)?;
         self.place_payloads(now, out)?;
         self.refill(now)?;
         self.start_transfers(now, out)?;

@@ -46,7 +46,7 @@ use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::sync::records::Records;
-use crate::sync::spread::MAX_PUSHED_ON;
+use crate::sync::rumors::MAX_PUSHED_ON;
 use crate::wire::{self, Answer, RecordsAnswer, RecordsRequest, Request};
 
 use finding::{Finding, Search, SearchKind};

@@ -111,7 +111,8 @@ impl Service {
     /// The principal of a checked grant. `signer` is the node that signed it; no node signs a key pair.
     pub(super) fn of_grant(&self, checked: Result<Grant, Invalid>, signer: Option<NodeId>) -> Principal {
         let identity = self.store.identity();
-        let is_trusted = signer == Some(identity.id) || identity.papers.and_then(|papers| papers.owner_key()).is_none();
+        let is_trusted =
+            signer == Some(identity.id) || identity.node_credentials.and_then(|node_credentials| node_credentials.owner_key()).is_none();
         checked.map_or_else(|why| self.rejected(why), |grant| Principal::Granted { grant, is_trusted })
     }
 

@@ -87,7 +87,7 @@ fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         write_text(bytes, &object.bucket);
         write_text(bytes, &object.key);
         write_map(bytes, &object.headers);
-        write_map(bytes, &object.facts);
+        write_map(bytes, &object.system_metadata);
     }
     if !version.more.is_empty() {
         write_map(bytes, &version.more);
@@ -185,7 +185,7 @@ impl<'row> Rest<'row> {
     }
 
     fn object(&mut self) -> Result<Object, Error> {
-        Ok(Object { bucket: self.text()?, key: self.text()?, headers: self.map()?, facts: self.map()? })
+        Ok(Object { bucket: self.text()?, key: self.text()?, headers: self.map()?, system_metadata: self.map()? })
     }
 
     fn map(&mut self) -> Result<BTreeMap<String, String>, Error> {
@@ -216,7 +216,7 @@ mod tests {
             (payload, any::<Option<(String, String, (String, String), (String, String))>>()).prop_map(
                 |((hash, sha256, size, media_type, file_name), object)| {
                     let object = object.map(|(bucket, key, header, fact)| {
-                        Box::new(Object { bucket, key, headers: BTreeMap::from([header]), facts: BTreeMap::from([fact]) })
+                        Box::new(Object { bucket, key, headers: BTreeMap::from([header]), system_metadata: BTreeMap::from([fact]) })
                     });
                     Content::Payload(Payload { hash: ContentHash(hash), sha256: Sha256Digest(sha256), size, media_type, file_name, object })
                 }

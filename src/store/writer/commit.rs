@@ -102,8 +102,8 @@ impl<'pins> Batch<'pins> {
         }
         self.rows.insert(tables::META, tables::SECRET, &identity.secret[..]);
         self.rows.insert(tables::META, tables::INCARNATION, tables::to_json(&[], &identity.incarnation)?.as_slice());
-        if let Some(papers) = &identity.papers {
-            self.note(tables::CREDENTIALS, &tables::to_json(&[], papers)?);
+        if let Some(node_credentials) = &identity.node_credentials {
+            self.note(tables::CREDENTIALS, &tables::to_json(&[], node_credentials)?);
         }
         self.outcome.identity = Some(identity);
         Ok(())

@@ -172,8 +172,8 @@ impl Committer {
         changes.evict(self.shared.excess(), &self.shared)?;
         // An incarnation that was raised before belongs to the old key.
         if let Some(secret) = key {
-            let papers = self.shared.identity.lock().papers.clone();
-            changes.identify(Identity::new(secret, 1, papers.as_ref(), None))?;
+            let node_credentials = self.shared.identity.lock().node_credentials.clone();
+            changes.identify(Identity::new(secret, 1, node_credentials.as_ref(), None))?;
         }
         changes.finish()
     }

@@ -99,8 +99,8 @@ impl Proof {
 impl Credentials {
     /// Signs this node's claim about itself.
     pub fn sign_claim(&self, claim: Member) -> Member {
-        let (admission, successors) = (self.papers.admission.clone(), self.papers.successors.clone());
-        let signature = self.key.sign(&claimed(self.papers.network, &claim, &admission));
+        let (admission, successors) = (self.node.admission.clone(), self.node.successors.clone());
+        let signature = self.key.sign(&claimed(self.node.network, &claim, &admission));
         Member { proof: Some(Box::new(Proof { admission, successors, signature, expulsion: None })), ..claim }
     }
 
@@ -108,7 +108,7 @@ impl Credentials {
     pub fn sign_version(&self, blob: BlobId, version: &mut Version) {
         // A restored version brings the signature of its first write.
         version.more.remove(SIGNATURE);
-        let signature = self.key.sign(&written(self.papers.network, blob, version));
+        let signature = self.key.sign(&written(self.node.network, blob, version));
         version.more.insert(SIGNATURE.to_owned(), signature.to_string());
     }
 }

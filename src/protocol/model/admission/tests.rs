@@ -30,16 +30,16 @@ fn for_ada() -> Invitation {
 }
 
 fn key_of_ada() -> OwnerKey {
-    joined(20, &for_ada()).papers.owner_key().unwrap()
+    joined(20, &for_ada()).node.owner_key().unwrap()
 }
 
 fn joined(n: u8, invitation: &Invitation) -> Credentials {
     let key = SecretKey::from([n; 32]);
-    Credentials { papers: Enrolment::Invited(invitation.clone()).papers(&key), key }
+    Credentials { node: Enrolment::Invited(invitation.clone()).node_credentials(&key), key }
 }
 
 fn claim(of: &Credentials) -> Member {
-    let (key, address) = (of.papers.first, "http://a:1".into());
+    let (key, address) = (of.node.first, "http://a:1".into());
     of.sign_claim(Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None })
 }
 
@@ -49,7 +49,7 @@ fn member(n: u8, invitation: &Invitation) -> Member {
 
 fn joins(invitation: &Invitation, now: u64, known: &[Member]) -> Result<(), NotAdmitted> {
     let known: Vec<&Proof> = known.iter().filter_map(|member| member.proof.as_deref()).collect();
-    joined(99, invitation).papers.admission.joins(WallTime(now), &known)
+    joined(99, invitation).node.admission.joins(WallTime(now), &known)
 }
 
 #[test]
@@ -59,11 +59,11 @@ fn every_kind_of_invitation_is_read_back_from_its_text_and_admits_the_node_that_
     let kinds = [invitation(1), for_ada(), of_ada, founder().backup(entrances()), key_of_ada().backup(entrances())];
     for (made, (owner, has_key)) in kinds.into_iter().zip([(0, false), (7, true), (7, false), (0, true), (7, true)]) {
         assert_eq!(format!(" {made}\n").parse(), Ok(made.clone()));
-        let Papers { admission, first, .. } = joined(9, &made).papers;
+        let NodeCredentials { admission, first, .. } = joined(9, &made).node;
         assert!(admission.admits(network(), first));
         assert!(!admission.admits(network(), PublicKey([8; 32])), "another node");
         assert!(!admission.admits(SecretKey::from([9; 32]).public(), first), "another network");
-        assert_eq!((admission.owner(), joined(9, &made).papers.owner_key().is_some()), (OwnerId(owner), has_key));
+        assert_eq!((admission.owner(), joined(9, &made).node.owner_key().is_some()), (OwnerId(owner), has_key));
     }
 }
 
@@ -130,7 +130,7 @@ fn only_a_node_itself_says_where_it_is_in_which_incarnation_and_whose() {
         |claim| claim.incarnation += 1,
         |claim| claim.address.push('0'),
         |claim| claim.proof = None,
-        |claim| claim.proof.as_mut().unwrap().admission = joined(20, &invitation(1)).papers.admission,
+        |claim| claim.proof.as_mut().unwrap().admission = joined(20, &invitation(1)).node.admission,
         |claim| claim.proof.as_mut().unwrap().admission.charter.as_mut().unwrap().guest.votes = true,
     ];
     assert!(real.is_proven(network(), None));
@@ -145,11 +145,11 @@ fn only_a_node_itself_says_where_it_is_in_which_incarnation_and_whose() {
 #[test]
 fn a_new_key_keeps_the_id_and_the_old_one_signs_no_more_claims() {
     let (old, key) = (joined(11, &invitation(1)), SecretKey::from([12; 32]));
-    let new = Credentials { papers: old.papers.rotated(&old.key, key.public()).unwrap(), key };
-    assert_eq!(new.papers.renewed(&new.key, Some(&Enrolment::Invited(invitation(1)))), new.papers);
+    let new = Credentials { node: old.node.rotated(&old.key, key.public()).unwrap(), key };
+    assert_eq!(new.node.renewed(&new.key, Some(&Enrolment::Invited(invitation(1)))), new.node);
     assert!(claim(&new).id == claim(&old).id && claim(&new).overrides(&claim(&old)));
     assert!(claim(&new).is_proven(network(), Some(&claim(&old))) && !claim(&old).is_proven(network(), Some(&claim(&new))));
-    let usurper = Credentials { papers: old.papers.rotated(&new.key, new.key.public()).unwrap(), key: new.key };
+    let usurper = Credentials { node: old.node.rotated(&new.key, new.key.public()).unwrap(), key: new.key };
     assert!(!claim(&usurper).is_proven(network(), None));
 }
 
@@ -179,6 +179,6 @@ fn an_invitation_that_was_used_too_often_is_noticed() {
 fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_guest() {
     let entry = Enrolment::Invited(key_of_ada().invite([4; 32], WallTime(5), 1, entrances()));
     let [first, second] = [20, 21].map(|n| joined(n, &for_ada()));
-    assert_eq!(second.papers.renewed(&second.key, Some(&entry)), entry.papers(&second.key));
-    assert_eq!(first.papers.renewed(&first.key, Some(&entry)), first.papers, "it keeps its owner's key");
+    assert_eq!(second.node.renewed(&second.key, Some(&entry)), entry.node_credentials(&second.key));
+    assert_eq!(first.node.renewed(&first.key, Some(&entry)), first.node, "it keeps its owner's key");
 }

@@ -50,7 +50,7 @@ pub(super) struct Forger {
 fn node_of(owner: &OwnerKey, rng: &mut ChaCha8Rng) -> (Member, Credentials) {
     let secret = SecretKey::from(rng.random::<[u8; 32]>());
     let (key, address) = (secret.public(), FORGED_ADDRESS.to_owned());
-    let credentials = Credentials { papers: Enrolment::Found(owner.clone()).papers(&secret), key: secret };
+    let credentials = Credentials { node: Enrolment::Found(owner.clone()).node_credentials(&secret), key: secret };
     let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
     (credentials.sign_claim(claim), credentials)
 }
@@ -75,7 +75,7 @@ impl Forger {
             7 => Member { proof: real.proof, ..node_of(&self.key, rng).0 },
             _ => {
                 let mut promoted = self.credentials.clone();
-                promoted.papers.admission.charter.iter_mut().for_each(|charter| charter.guest.votes = true);
+                promoted.node.admission.charter.iter_mut().for_each(|charter| charter.guest.votes = true);
                 promoted.sign_claim(Member { incarnation: later, ..self.puppet.clone() })
             }
         }

@@ -226,10 +226,10 @@ impl Host {
 
     /// What it has on its disk after it came with that invitation.
     fn credentials(&self, invitation: Invitation) -> Credentials {
-        let first = Credentials { papers: Enrolment::Invited(invitation).papers(&self.key), key: self.key.clone() };
+        let first = Credentials { node: Enrolment::Invited(invitation).node_credentials(&self.key), key: self.key.clone() };
         (0..self.rotations).fold(first, |old, _| {
             let key = old.key.derive("the next key of a simulated host");
-            old.papers.rotated(&old.key, key.public()).map_or(old, |papers| Credentials { papers, key })
+            old.node.rotated(&old.key, key.public()).map_or(old, |node_credentials| Credentials { node: node_credentials, key })
         })
     }
 
@@ -271,10 +271,19 @@ impl World {
         let (address, bootstraps) = (host.address.clone(), self.bootstraps.clone());
         let (found, voters) = (self.founders.contains(&number), self.max_voters);
         let invitation = host.invitation.as_ref().or(self.invitation.as_ref()).cloned().filter(|_| !self.uninvited.contains(&number));
-        let papers = invitation.map(|invitation| host.credentials(invitation));
+        let node_credentials = invitation.map(|invitation| host.credentials(invitation));
         let placement = self.placed.config(number);
-        let config =
-            Config { placement, cluster: CLUSTER.into(), address, bootstraps, heartbeats: false, standalone: false, found, voters, papers };
+        let config = Config {
+            placement,
+            cluster: CLUSTER.into(),
+            address,
+            bootstraps,
+            heartbeats: false,
+            standalone: false,
+            found,
+            voters,
+            credentials: node_credentials,
+        };
         let identity = Identity { key: host.key.public(), incarnation };
         let (told, again, id, generation) = (host.told, host.generation > 1, host.id, host.generation);
         let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());

@@ -43,8 +43,8 @@ impl World {
     pub fn give_to_guest(&mut self, hosts: impl IntoIterator<Item = usize>, id: OwnerId, votes: bool) -> OwnerKey {
         let guest = Guest { id, name: format!("guest-{}", id.0), votes };
         let invitation = Self::founder().invite_guest(self.rng.random(), NEVER, guest, Vec::new()).expect("the founder invites guests");
-        let papers = Enrolment::Invited(invitation).papers(&self.rng.random::<[u8; 32]>().into());
-        let key = papers.owner_key().expect("a guest's first node has its key");
+        let node_credentials = Enrolment::Invited(invitation).node_credentials(&self.rng.random::<[u8; 32]>().into());
+        let key = node_credentials.owner_key().expect("a guest's first node has its key");
         for host in hosts {
             self.hosts[host].invitation = Some(key.invite(self.rng.random(), NEVER, u32::MAX, Vec::new()));
         }

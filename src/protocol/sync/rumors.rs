@@ -51,7 +51,7 @@ impl Queue {
 
 /// What to push to which peer.
 #[derive(Debug, Default)]
-pub struct Spread {
+pub struct RumorQueues {
     queues: BTreeMap<NodeId, Queue>,
     /// The peers that have something queued and no call under way.
     ready: BTreeSet<NodeId>,
@@ -99,7 +99,7 @@ pub struct RumorBatch {
     pub suspicions: Vec<Suspicion>,
 }
 
-impl Spread {
+impl RumorQueues {
     /// The claim about a member has changed, because `from` said so or this node found out. Some peers must be told.
     pub fn tell_member(&mut self, about: NodeId, from: Option<NodeId>) {
         if self.news.members.len() < MAX_QUEUED {
@@ -243,77 +243,77 @@ mod tests {
 
     #[test]
     fn what_comes_while_a_call_is_under_way_goes_out_with_the_next() {
-        let mut spread = Spread::default();
-        spread.push(node(1), key(1), None);
-        assert_eq!(spread.take(node(1), 10).keys, [key(1)]);
-        spread.push(node(1), key(2), None);
-        spread.push(node(1), key(3), None);
-        assert!(spread.ready().is_empty());
-        spread.on_ended(node(1), true);
-        assert_eq!(spread.ready(), [node(1)]);
-        assert_eq!(spread.take(node(1), 10).keys, [key(2), key(3)]);
-        spread.push(node(1), key(4), None);
-        spread.on_ended(node(1), false);
-        assert!(spread.ready().is_empty(), "a silent peer's queue is dropped: the exchange repairs");
+        let mut rumor_queues = RumorQueues::default();
+        rumor_queues.push(node(1), key(1), None);
+        assert_eq!(rumor_queues.take(node(1), 10).keys, [key(1)]);
+        rumor_queues.push(node(1), key(2), None);
+        rumor_queues.push(node(1), key(3), None);
+        assert!(rumor_queues.ready().is_empty());
+        rumor_queues.on_ended(node(1), true);
+        assert_eq!(rumor_queues.ready(), [node(1)]);
+        assert_eq!(rumor_queues.take(node(1), 10).keys, [key(2), key(3)]);
+        rumor_queues.push(node(1), key(4), None);
+        rumor_queues.on_ended(node(1), false);
+        assert!(rumor_queues.ready().is_empty(), "a silent peer's queue is dropped: the exchange repairs");
     }
 
     #[test]
     fn a_wish_for_an_ack_travels_with_its_record() {
-        let mut spread = Spread::default();
+        let mut rumor_queues = RumorQueues::default();
         let ack = Ack { id: key(2).blob, version: VersionId { stamp: crate::model::stamp::Stamp(1), origin: node(9) } };
-        spread.push(node(1), key(1), None);
-        spread.push(node(1), key(2), Some(ack));
-        assert_eq!(spread.take(node(1), 1), RumorBatch { keys: vec![key(1)], ..RumorBatch::default() });
-        spread.on_ended(node(1), true);
-        assert_eq!(spread.take(node(1), 1), RumorBatch { keys: vec![key(2)], acks: vec![ack], ..RumorBatch::default() });
+        rumor_queues.push(node(1), key(1), None);
+        rumor_queues.push(node(1), key(2), Some(ack));
+        assert_eq!(rumor_queues.take(node(1), 1), RumorBatch { keys: vec![key(1)], ..RumorBatch::default() });
+        rumor_queues.on_ended(node(1), true);
+        assert_eq!(rumor_queues.take(node(1), 1), RumorBatch { keys: vec![key(2)], acks: vec![ack], ..RumorBatch::default() });
     }
 
     #[test]
     fn words_about_members_go_out_even_alone_and_in_bounded_calls() {
-        let mut spread = Spread::default();
+        let mut rumor_queues = RumorQueues::default();
         let suspicion = Suspicion { id: node(2), incarnation: 1, by: node(3) };
-        spread.push_suspicion(node(1), suspicion);
-        assert_eq!(spread.take(node(1), 1), RumorBatch { suspicions: vec![suspicion], ..RumorBatch::default() });
-        (0..300).for_each(|n: u64| spread.push_member(node(1), NodeId(uuid::Uuid::from_u128(u128::from(n)))));
-        spread.on_ended(node(1), true);
-        assert_eq!(spread.take(node(1), 1).members.len(), MAX_FRESH_MEMBERS);
-        spread.on_ended(node(1), true);
-        assert_eq!(spread.take(node(1), 1).members.len(), 300 - MAX_FRESH_MEMBERS);
+        rumor_queues.push_suspicion(node(1), suspicion);
+        assert_eq!(rumor_queues.take(node(1), 1), RumorBatch { suspicions: vec![suspicion], ..RumorBatch::default() });
+        (0..300).for_each(|n: u64| rumor_queues.push_member(node(1), NodeId(uuid::Uuid::from_u128(u128::from(n)))));
+        rumor_queues.on_ended(node(1), true);
+        assert_eq!(rumor_queues.take(node(1), 1).members.len(), MAX_FRESH_MEMBERS);
+        rumor_queues.on_ended(node(1), true);
+        assert_eq!(rumor_queues.take(node(1), 1).members.len(), 300 - MAX_FRESH_MEMBERS);
     }
 
     #[test]
     fn however_much_is_news_it_goes_out_once_in_a_tenth_of_a_second() {
-        let mut spread = Spread::default();
+        let mut rumor_queues = RumorQueues::default();
         let at = |millis: u64| Instant(millis * 1000);
-        spread.tell_member(node(2), Some(node(3)));
-        assert_eq!(spread.due_news(at(5)).map(|news| news.except()), Some(vec![node(2), node(3)]), "after a quiet time at once");
-        (0..10_000).for_each(|n: u64| spread.tell_member(NodeId(uuid::Uuid::from_u128(u128::from(n))), None));
-        spread.tell_suspicion(Suspicion { id: node(2), incarnation: 1, by: node(3) }, None);
-        assert_eq!((spread.due_news(at(104)), spread.deadline()), (None, Some(at(105))));
-        let news = spread.due_news(at(105)).expect("it is time");
+        rumor_queues.tell_member(node(2), Some(node(3)));
+        assert_eq!(rumor_queues.due_news(at(5)).map(|news| news.except()), Some(vec![node(2), node(3)]), "after a quiet time at once");
+        (0..10_000).for_each(|n: u64| rumor_queues.tell_member(NodeId(uuid::Uuid::from_u128(u128::from(n))), None));
+        rumor_queues.tell_suspicion(Suspicion { id: node(2), incarnation: 1, by: node(3) }, None);
+        assert_eq!((rumor_queues.due_news(at(104)), rumor_queues.deadline()), (None, Some(at(105))));
+        let news = rumor_queues.due_news(at(105)).expect("it is time");
         assert_eq!((news.members.len(), news.suspicions.len(), news.except()), (MAX_QUEUED, 1, vec![]));
-        assert_eq!(spread.deadline(), None);
+        assert_eq!(rumor_queues.deadline(), None);
     }
 
     #[test]
     fn news_do_not_go_to_whom_they_are_from_or_about() {
-        let mut spread = Spread::default();
-        spread.tell_member(node(2), Some(node(3)));
-        spread.tell_suspicion(Suspicion { id: node(4), incarnation: 1, by: node(5) }, Some(node(6)));
-        let news = spread.due_news(Instant(0)).expect("at once");
-        (2..8).for_each(|n| spread.push_news(node(n), &news));
-        let told = |spread: &mut Spread, n: u8| {
-            let batch = spread.take(node(n), 1);
+        let mut rumor_queues = RumorQueues::default();
+        rumor_queues.tell_member(node(2), Some(node(3)));
+        rumor_queues.tell_suspicion(Suspicion { id: node(4), incarnation: 1, by: node(5) }, Some(node(6)));
+        let news = rumor_queues.due_news(Instant(0)).expect("at once");
+        (2..8).for_each(|n| rumor_queues.push_news(node(n), &news));
+        let told = |rumor_queues: &mut RumorQueues, n: u8| {
+            let batch = rumor_queues.take(node(n), 1);
             (batch.members.len(), batch.suspicions.len())
         };
-        assert_eq!((2..8).map(|n| told(&mut spread, n)).collect::<Vec<_>>(), [(0, 1), (0, 1), (1, 0), (1, 0), (1, 0), (1, 1)]);
+        assert_eq!((2..8).map(|n| told(&mut rumor_queues, n)).collect::<Vec<_>>(), [(0, 1), (0, 1), (1, 0), (1, 0), (1, 0), (1, 1)]);
     }
 
     #[test]
     fn a_queue_is_bounded() {
-        let mut spread = Spread::default();
-        (0..10_000).for_each(|n| spread.push(node(1), key(n), None));
-        spread.check();
-        assert_eq!(spread.take(node(1), usize::MAX).keys.len(), MAX_QUEUED);
+        let mut rumor_queues = RumorQueues::default();
+        (0..10_000).for_each(|n| rumor_queues.push(node(1), key(n), None));
+        rumor_queues.check();
+        assert_eq!(rumor_queues.take(node(1), usize::MAX).keys.len(), MAX_QUEUED);
     }
 }

@@ -29,7 +29,7 @@ pub enum Enrolment {
 
 /// What a member of a closed network keeps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Papers {
+pub struct NodeCredentials {
     /// The key of the network.
     pub network: PublicKey,
     /// This node's first key, from which its id is made.
@@ -47,8 +47,8 @@ pub struct Papers {
 /// What a member of a closed network needs to sign.
 #[derive(Debug, Clone)]
 pub struct Credentials {
-    /// Its papers.
-    pub papers: Papers,
+    /// What the node stores: its admission and its earlier keys.
+    pub node: NodeCredentials,
     /// Its present key.
     pub key: SecretKey,
 }
@@ -88,56 +88,56 @@ impl OwnerKey {
         Invitation { network: self.network, entrances, secret, invited: Box::new(invited) }
     }
 
-    /// The papers of a node that has this key.
-    fn papers(&self, first: PublicKey, entrances: Vec<Entrance>) -> Papers {
+    /// The node credentials of a node that has this key.
+    fn node_credentials(&self, first: PublicKey, entrances: Vec<Entrance>) -> NodeCredentials {
         let secret = self.secret.derive("gossip-cdn 2026 invitation for nodes with the key of their owner");
-        let papers = self.invite(secret.to_bytes(), WallTime(0), 0, entrances).papers(first, &secret);
-        Papers { owner: Some(self.secret.clone()), ..papers }
+        let node_credentials = self.invite(secret.to_bytes(), WallTime(0), 0, entrances).node_credentials(first, &secret);
+        NodeCredentials { owner: Some(self.secret.clone()), ..node_credentials }
     }
 }
 
 impl Invitation {
-    /// The papers of the node whose id is made from `first`. A new owner's key is derived from `key`, so that the text
+    /// The node credentials of the node whose id is made from `first`. A new owner's key is derived from `key`, so that the text
     /// of its invitation does not reveal it.
-    fn papers(&self, first: PublicKey, key: &SecretKey) -> Papers {
+    fn node_credentials(&self, first: PublicKey, key: &SecretKey) -> NodeCredentials {
         let (network, entrances) = (self.network, self.entrances.clone());
         match (*self.invited).clone() {
             Invited::Node(charter, terms) => {
                 let admission = Admission { charter, terms, accepted: self.secret.sign(&accepted(network, first)) };
-                Papers { network, first, admission, successors: Vec::new(), entrances, owner: None }
+                NodeCredentials { network, first, admission, successors: Vec::new(), entrances, owner: None }
             }
             Invited::Guest(guest, terms) => {
                 let secret = key.derive("gossip-cdn 2026 key of a new owner");
                 let charter =
                     Charter { guest, key: secret.public(), terms, accepted: self.secret.sign(&accepted(network, secret.public())) };
-                OwnerKey { network, charter: Some(Box::new(charter)), secret }.papers(first, entrances)
+                OwnerKey { network, charter: Some(Box::new(charter)), secret }.node_credentials(first, entrances)
             }
             Invited::KeyHolder(charter) => {
-                OwnerKey { network, charter: charter.map(Box::new), secret: self.secret.clone() }.papers(first, entrances)
+                OwnerKey { network, charter: charter.map(Box::new), secret: self.secret.clone() }.node_credentials(first, entrances)
             }
         }
     }
 }
 
 impl Enrolment {
-    /// The papers of a new node with that key.
-    pub fn papers(&self, key: &SecretKey) -> Papers {
+    /// The node credentials of a new node with that key.
+    pub fn node_credentials(&self, key: &SecretKey) -> NodeCredentials {
         match self {
-            Self::Found(owner) => owner.papers(key.public(), Vec::new()),
-            Self::Invited(invitation) => invitation.papers(key.public(), key),
+            Self::Found(owner) => owner.node_credentials(key.public(), Vec::new()),
+            Self::Invited(invitation) => invitation.node_credentials(key.public(), key),
         }
     }
 }
 
-impl Papers {
+impl NodeCredentials {
     /// The key of this node's owner, if it lies here.
     pub fn owner_key(&self) -> Option<OwnerKey> {
         Some(OwnerKey { network: self.network, charter: self.admission.charter.clone().map(Box::new), secret: self.owner.clone()? })
     }
 
-    /// The papers of this node when it starts with `key`.
+    /// The node credentials of this node when it starts with `key`.
     ///
-    /// A key that these papers do not name makes it another node, which needs its owner's key or an invitation. Without
+    /// A key that these node credentials do not name makes it another node, which needs its owner's key or an invitation. Without
     /// either it keeps the old admission, and no other node listens to it. An invitation also replaces the admission of
     /// the same node, because the earlier one may have ended before the node could use it.
     pub fn renewed(&self, key: &SecretKey, entry: Option<&Enrolment>) -> Self {
@@ -148,14 +148,14 @@ impl Papers {
             Invited::Node(charter, _) | Invited::KeyHolder(charter) => *charter != self.admission.charter,
             Invited::Guest(..) => false,
         };
-        let papers = match (self.owner_key(), entry) {
+        let node_credentials = match (self.owner_key(), entry) {
             (owner, Some(Enrolment::Invited(invitation))) if self.fit(invitation) && (owner.is_none() || is_other_key(invitation)) => {
-                invitation.papers(first, key)
+                invitation.node_credentials(first, key)
             }
-            (Some(owner), _) => owner.papers(first, self.entrances.clone()),
+            (Some(owner), _) => owner.node_credentials(first, self.entrances.clone()),
             (None, _) => self.clone(),
         };
-        Self { first, successors, ..papers }
+        Self { first, successors, ..node_credentials }
     }
 
     /// Whether an invitation is for this network and this owner. A node never changes either.
@@ -163,10 +163,10 @@ impl Papers {
         invitation.network == self.network && invitation.owner() == self.admission.owner()
     }
 
-    /// The papers after the present key `old` has signed its successor; `None` after [`MAX_SUCCESSORS`].
+    /// The node credentials after the present key `old` has signed its successor; `None` after [`MAX_SUCCESSORS`].
     pub fn rotated(&self, old: &SecretKey, new: PublicKey) -> Option<Self> {
-        let mut papers = self.clone();
-        papers.successors.push(Successor::sign(old, self.network, new));
-        (papers.successors.len() <= MAX_SUCCESSORS).then_some(papers)
+        let mut node_credentials = self.clone();
+        node_credentials.successors.push(Successor::sign(old, self.network, new));
+        (node_credentials.successors.len() <= MAX_SUCCESSORS).then_some(node_credentials)
     }
 }
