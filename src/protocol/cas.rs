@@ -1,4 +1,16 @@
-//! Conditional writes.
+//! Conditional writes: compare-and-swap (CAS) on a blob, decided through the consensus log (proposal 0026).
+//!
+//! When several clients race to take a lock with `If-None-Match: *`, exactly one succeeds. A node evaluates the
+//! client's precondition against its own record, which may be stale, so it only proposes the new version in an ordered
+//! message (`propose`). When the message is delivered, every node compares it with the blob's last conditional write
+//! and reaches the same decision (`decide`).
+//!
+//! 1. A write succeeds if and only if its proposer had seen the blob's last successful conditional write. So each
+//!    success supersedes the previous one.
+//! 2. The origin of the new version is the history ([`NodeId::of_history`]). Only successes advance that entry of a
+//!    vector clock.
+//! 3. A request with an idempotency key is decided once. Every retry receives the same answer, at any node.
+//! 4. A decision depends only on earlier messages, never on records, members or clocks.
 
 mod decide;
 mod propose;

@@ -1,16 +1,17 @@
-//! The message history. Any node takes messages from clients, and every node delivers them, in two channels.
+//! The message history: a replicated log. Any node accepts messages from clients, and every node delivers them.
 //!
-//! An ordered message has the same number on every node; a majority of the voters decides it. A causal message comes
-//! after everything that its origin had delivered or sent before it. Apart from that, each node has its own order.
+//! There are two channels. **Ordered** messages are totally ordered by consensus (atomic broadcast): a quorum of voters
+//! decides each position, which is the same on every node. A **causal** message is delivered after everything that its
+//! origin had delivered or sent before it, but nodes may otherwise deliver causal messages in different orders.
 //!
-//! | machine | what it decides |
+//! | state machine | responsibility |
 //! |---|---|
-//! | [`causal`] | when a causal message is delivered: uniform reliable causal broadcast |
-//! | [`ordered`] | which batch of ordered messages is in which slot: Paxos with the step names of a transaction |
-//! | [`replica`] | everything put together: delivery in one order, synchronisation, seats |
+//! | [`causal`] | uniform reliable causal broadcast |
+//! | [`ordered`] | Multi-Paxos, with leader election |
+//! | [`replica`] | combines both channels with delivery, catch-up and reconfiguration |
 //!
-//! Each machine can be built and run alone. [`message`] and [`epoch`] define the values that they share, [`disk`]
-//! defines what a node stores, and [`rpc`] defines the calls between nodes. [`chain`] hashes the decided slots.
+//! Each machine can run alone. [`message`] and [`epoch`] define their shared values, [`disk`] what a node stores, and
+//! [`rpc`] the calls between nodes. [`chain`] hashes the decided slots.
 
 mod asking;
 pub mod causal;

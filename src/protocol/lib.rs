@@ -1,9 +1,9 @@
-//! The protocol core of Gossip CDN, as a plain value.
+//! The protocol core of Gossip CDN: a deterministic, sans-io state machine.
 //!
-//! A [`Node`] is one member of the network without its sockets, files, clock and threads. Every event goes in through
-//! [`Node::handle`] as an [`Input`]; everything that the node wants done comes out as an [`Output`]. The shell (the
-//! `gossip-cdn` binary, or the simulator) performs the outputs and reports back. The same seed and the same inputs give
-//! the same outputs, byte for byte.
+//! A [`Node`] is one member of the network, without sockets, files, clock or threads. Every event enters through
+//! [`Node::handle`] as an [`Input`], and every action that the node wants performed comes out as an [`Output`]. The
+//! shell (the runtime of the `gossip-cdn` binary, or the simulator) performs the outputs and reports the results. The
+//! same seed and the same inputs produce the same outputs, byte for byte.
 //!
 //! ```text
 //!             Input                                     Output
@@ -19,21 +19,31 @@
 //!
 //! # The contract
 //!
-//! 1. After `handle`, ask [`Node::deadline`] and send [`Input::Tick`] at that time at the latest. An earlier tick does
-//!    no harm.
-//! 2. The shell makes a [`Persist`] durable as a whole or not at all, in the order given, and reports it with
-//!    [`Input::Persisted`]. Until then nothing that this node made and that depends on it leaves the core: no reply, no
-//!    version, no incarnation. Only an ordered message leaves earlier, under a name that no other message ever gets.
-//! 3. If a persist fails, the core ends ([`Output::Stop`]) and the shell builds a new one from the store.
-//! 4. If another node uses the core's identity, the core ends ([`Output::IdentityTaken`]) and the shell builds a new
-//!    one with a new key.
-//! 5. Payload bytes never pass through the core: it only says which hash to fetch from which node.
+//! 1. After `handle`, call [`Node::deadline`] and send [`Input::Tick`] no later than that time. An earlier tick is
+//!    harmless.
+//! 2. The shell writes each [`Persist`] atomically, in the order given, and reports it with [`Input::Persisted`]. Until
+//!    then, nothing that this node created and that depends on the persist leaves the core: no reply, version or
+//!    incarnation. The one exception is an ordered message, which is sent early under an id that is never reused.
+//! 3. If a persist fails, the core stops ([`Output::Stop`]) and the shell builds a new one from the store.
+//! 4. If another node uses this node's key, the core stops ([`Output::IdentityTaken`]) and the shell builds a new one
+//!    with a new key.
+//! 5. Payload bytes never pass through the core. It only says which hash to fetch from which node.
 //!
-//! # The modules
+//! # The layers
 //!
-//! | values | state machines | interfaces |
-//! |---|---|---|
-//! | [`ids`], [`stamp`], [`vector_clock`], [`version`], [`record`], [`item`], [`sketch`], [`summary`], [`member`], [`owner`], [`object`], [`signing`], [`admission`], [`grant`], [`horizon`], [`conditional`], [`placement`] | [`records`], [`membership`], [`rumor_queues`], [`reconciliation`], [`snapshot`], [`transfer`], [`acks`], [`lan`], [`identity`], [`history`] | [`node`], [`io`], [`wire`], [`store`], [`memory`], [`time`] |
+//! Each layer imports only from the layers below it.
+//!
+//! | layer | contents |
+//! |---|---|
+//! | [`node`] | dispatches inputs and connects the state machines |
+//! | [`cas`] | conditional writes: compare-and-swap on top of the ordered log |
+//! | [`placement`] | replication of payloads: transfers, acks, repair, handoff, quotas |
+//! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, read-after-write |
+//! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys |
+//! | [`io`], [`wire`], [`store`] | the contract with the shell and with other nodes |
+//! | [`history`] | the message log: causal broadcast and Multi-Paxos |
+//! | [`model`] | plain values: ids, clocks, versions, records, members, grants, the layout |
+//! | [`planted`] | deliberate bugs that the simulator must detect |
 
 pub mod cas;
 pub mod history;

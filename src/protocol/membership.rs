@@ -1,20 +1,20 @@
-//! Membership: which nodes are in the network, which of them answer, and which to try next.
+//! Membership and failure detection, based on SWIM with the Lifeguard extensions.
 //!
-//! The claims and their order are SWIM's (see [`crate::model::member`]), and so is the procedure: a member that neither this
-//! node nor others reach ([`probing`]) becomes suspect. It either refutes the suspicion with a greater incarnation, or
-//! is dead when its time is up. That time depends on how many nodes suspect it ([`suspicion`]) and on the health of
-//! this node itself ([`health`]), as in Lifeguard. A member is also dead when another node answers at its address.
+//! A member that neither this node nor its helpers can reach ([`probing`]) becomes suspect. It refutes the suspicion
+//! with a higher incarnation number, or is declared dead when the suspicion times out. As in Lifeguard, that timeout
+//! depends on how many nodes suspect the member ([`suspicion`]) and on this node's own health (`health`). A member is
+//! also dead when another node answers at its address. [`crate::model::member`] defines which claim about a member
+//! overrides which.
 //!
-//! 1. Only this node raises its own incarnation, and a raised one leaves only after it is on disk.
-//! 2. A claim about another node is replaced only by one that overrides it. A suspicion also ends when this node hears
-//!    from the suspect.
-//! 3. A member that ever answered is forgotten only if an operator says so. Dead members and those that left are tried
-//!    for ever, one a second at most, each at a growing pause. The forgotten stay in the list, so that another node's
-//!    older list does not bring them back.
-//! 4. The fingerprint covers id, address, incarnation and whether the member is live, dead, left or forgotten. A
-//!    suspicion passes, so it is neither in the fingerprint nor on disk.
-//! 5. Only listing all members costs as much as there are members. What happens once a second or at each message does
-//!    not.
+//! 1. Only a node itself increases its incarnation, and it announces the new number only after it is durable.
+//! 2. A claim about another node is replaced only by a claim that overrides it. A suspicion also ends when this node
+//!    hears from the suspect.
+//! 3. A member that has ever answered is forgotten only on an operator's command. Members that are dead or have left
+//!    are retried forever, with backoff. Forgotten members stay in the list as tombstones, so that a peer's older list
+//!    cannot bring them back.
+//! 4. The fingerprint of the list covers id, address, incarnation, and whether the member is live, dead, left or
+//!    forgotten. Suspicions are temporary, so they are neither in the fingerprint nor on disk.
+//! 5. Only listing all members takes time proportional to their number. Periodic and per-message work does not.
 
 mod absent;
 mod acquaintance;
@@ -67,7 +67,7 @@ pub const RECENT: Duration = Duration::from_secs(60);
 const APART_FOR_ALL: u8 = 3;
 /// Whole lists are exchanged at most this often, so that two nodes that can never agree do not do it all the time.
 const ALL_INTERVAL: Duration = RECENT;
-/// Most members kept. Beyond it a newcomer takes the place of one that never answered ([`acquaintance`]), if there is
+/// Most members kept. Beyond it a newcomer takes the place of one that never answered (`acquaintance`), if there is
 /// one.
 pub const MAX_MEMBERS: usize = crate::wire::MAX_MEMBERS - 1;
 /// Up to so many members, all of them are checked after every input. With more, the checks that walk over all are
@@ -677,7 +677,7 @@ impl Network for Membership {
         (self.met_count() <= most).then(|| self.acquaintance.met().ids().collect())
     }
 
-    /// As [`live`] chooses them.
+    /// As `live` chooses them.
     fn next(&self, n: usize) -> Vec<NodeId> {
         self.live.successors(self.me.id, n)
     }

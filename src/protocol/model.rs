@@ -1,4 +1,12 @@
-//! Values.
+//! The data model: plain values and the pure rules about them. Nothing here calls a peer or reads the store.
+//!
+//! | subject | modules |
+//! |---|---|
+//! | ids and time | [`ids`], [`calls`], [`time`], [`stamp`], [`vector_clock`], [`horizon`] |
+//! | blobs | [`version`], [`record`], [`object`], [`condition`] |
+//! | comparing sets of records | [`item`], [`sketch`], [`summary`] |
+//! | members and rights | [`member`], [`owner`], [`signing`], [`admission`], [`grant`] |
+//! | placement | [`layout`], [`rendezvous`], [`keeping`] |
 
 pub mod admission;
 pub mod calls;

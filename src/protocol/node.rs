@@ -1,16 +1,16 @@
-//! One node: all state machines behind one function.
+//! A node: all state machines of the protocol behind one function.
 //!
-//! [`Node::handle`] passes an input to the state machine that it concerns, and then does what has become due: the
-//! calls, transfers, rumors and acks that follow. See the crate documentation for the contract.
+//! [`Node::handle`] dispatches an input to the state machine that it concerns, and then does the work that has become
+//! due: calls, transfers, rumors and acks. The crate documentation describes the contract with the shell.
 //!
-//! These rules say what may leave the node before the disk has it:
+//! These rules say what may leave the node before it is durable:
 //!
-//! 1. This node's own versions leave (as rumors, in reconciliation, as replies) only after [`Input::Persisted`].
-//! 2. Its incarnation in envelopes and lists is the persisted one.
-//! 3. Acks are sent only for persisted records and held payloads.
-//! 4. Data of other nodes may be passed on at once.
-//! 5. Its ordered messages are sent while the disk writes them. If the node forgets them in a crash, it does not use
-//!    their names again. Conditional writes wait for the disk.
+//! 1. The node's own versions leave (in rumors, reconciliation or replies) only after [`Input::Persisted`].
+//! 2. The incarnation that it announces is always the persisted one.
+//! 3. It sends an ack only for a persisted record whose payload it stores.
+//! 4. Data from other nodes may be forwarded immediately.
+//! 5. Its ordered messages are sent while the disk is still writing them. If a crash loses them, their ids are not
+//!    reused. Conditional writes wait for the disk.
 
 mod cas;
 mod commands;

@@ -1,12 +1,17 @@
-//! Placement: which nodes keep a payload.
+//! Placement: replication of payloads.
 //!
-//! Records are on every node; the bytes of a payload are on its **keepers**. These are the first nodes by weighted
-//! rendezvous hashing (Schindelhauer, Schomaker: "Weighted Distributed Hash Tables", SPAA 2005).
+//! Every node stores all records, but the bytes of a payload are stored only by its **keepers**. The replication factor
+//! (the `copies` setting) says how many keepers there are, and [rendezvous hashing](crate::model::rendezvous) selects
+//! them.
 //!
-//! 1. Nodes with the same [`layout`] find the same keepers. Nodes that differ may move too much, but lose nothing: only
-//!    the rule in `placement/handoff.rs` ends a kept copy.
-//! 2. The first keeper belongs to the founder. Further ones come from other zones and other guests, while there are any.
-//! 3. A node without room for a payload is its keeper only if it keeps it already.
+//! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the capacity of nodes
+//! and enforces quotas. Beside it, [`transfer`] schedules downloads from peers and [`acks`] counts the copies of a
+//! write.
+//!
+//! 1. Nodes with the same layout compute the same keepers. Nodes whose layouts differ may move more data than
+//!    necessary, but lose none: only a handoff removes a kept copy.
+//! 2. While every node keeps everything, `Placement::copies` is `None` and no repair is needed: each node fetches every
+//!    payload that it lacks.
 
 pub mod acks;
 mod handoff;
@@ -118,8 +123,8 @@ impl Asked {
         matches!((self, answer), (Self::Layout, Answer::Layout(_)) | (Self::ReplicaCount(_) | Self::Handoff(_), Answer::Keeps(_)))
     }
 
-    /// Whether a timeout says that the peer may be down. A layout spreads news about members, so its failures would feed
-    /// on each other, and a keeper may still be reading a large payload.
+    /// Whether a timeout says that the peer may be down. A layout spreads news about members, so its failures would
+    /// feed on each other, and a keeper may still be reading a large payload.
     pub(crate) fn detects_failures(self) -> bool {
         matches!(self, Self::ReplicaCount(_))
     }

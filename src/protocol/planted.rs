@@ -1,12 +1,11 @@
-//! Bugs put into the core on purpose, for the simulator to find.
+//! Deliberate bugs for mutation testing: the simulator must detect each of them.
 //!
-//! 1. Only a build with `--cfg planted` has them. In every other build [`is_planted`] is always false, and the compiler
+//! Each bug breaks one guarantee of this crate, at the place that enforces it (DeMillo, Lipton, Sayward, "Hints on Test
+//! Data Selection", Computer 1978).
+//!
+//! 1. The bugs exist only in builds with `--cfg planted`. In other builds `is_planted` is always false and the compiler
 //!    removes the branches.
-//! 2. At most one is active at a time on a thread. A simulated network runs on one thread, and several networks run
-//!    side by side.
-//!
-//! They are mutations (DeMillo, Lipton, Sayward, "Hints on Test Data Selection", Computer 1978): each breaks one rule
-//! that this crate promises, at the one place that keeps it.
+//! 2. At most one bug is active per thread. Each simulated network runs on one thread, so several can run in parallel.
 
 macro_rules! bugs {
     ($($(#[$broken:meta])* $bug:ident = $name:literal,)*) => {

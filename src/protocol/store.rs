@@ -1,8 +1,7 @@
-//! The core's view of the disk: one small synchronous trait. The node implements it over redb, the simulator over a
-//! map.
+//! The core's read-only view of the disk: one synchronous trait, implemented by the real store and by the simulator.
 //!
-//! The trait only reads. Writing is an output with a completion ([`crate::io::Output::Persist`]), so the core never waits
-//! for a disk.
+//! Writes are not part of the trait. They are outputs ([`crate::io::Output::Persist`]) that complete asynchronously, so
+//! the core never waits for a write.
 
 #[cfg(feature = "testing")]
 pub mod memory;

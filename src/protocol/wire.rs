@@ -1,6 +1,6 @@
-//! The messages between nodes: JSON bodies of HTTP requests and answers under `/gossip/`.
+//! The wire protocol between nodes: the JSON bodies of HTTP requests and responses under `/gossip/`.
 //!
-//! The frequent fields have short names, explained here and in the proposal on serialisation and transport:
+//! Frequent fields have short names (see also proposal 0003):
 //!
 //! | name | meaning | | name | meaning |
 //! |---|---|---|---|---|
@@ -12,8 +12,8 @@
 //! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of grants |
 //! | `l` | fingerprint of the layout | | | |
 //!
-//! Every list has a bound here, and every number lies within the [`Horizon`]. A reader refuses a message that exceeds
-//! them as malformed.
+//! Every list has a maximum length, and every number must lie within the [`Horizon`]. The receiver rejects a message
+//! that exceeds these limits as malformed.
 
 mod calls;
 mod grants;

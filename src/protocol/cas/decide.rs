@@ -1,7 +1,9 @@
-//! Deciding the conditional writes that the history delivers.
+//! Decides the conditional writes that the history delivers.
 //!
-//! 1. A decision, its version and the place of its message are one persist. So a node decides no message twice.
-//! 2. Decisions come from the history alone. Gossip may bring their versions earlier, but only from trusted nodes.
+//! 1. A decision, its version and the delivery of its message are written in one persist, so no message is decided
+//!    twice.
+//! 2. Decisions come only from the history. Gossip may bring the resulting version earlier, but only from a trusted
+//!    node.
 
 use super::write::ConditionalWrite;
 use super::{Cas, Context, Effect};

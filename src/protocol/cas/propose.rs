@@ -1,12 +1,13 @@
-//! The conditional writes of this node's clients, from the command to the reply.
+//! Proposes the conditional writes of this node's clients, and answers the clients.
 //!
-//! 1. A write enters the history only while this node believes a majority of the voters alive. Before that, an error means
-//!    that nothing has changed. After that, the only error is [`WriteError::Undecided`].
-//! 2. This node proposes one version of a blob at a time, because a second one could not have seen the first.
-//! 3. If another write came first, this node judges the condition again, by the record that has that write.
-//! 4. The refusal of a request with a name is ordered too, because an earlier attempt may be on its way.
-//! 5. A client learns a decision when it is on this node's disk.
-//! 6. A client waits at least until its message is on the disk, because until then only its upload keeps the bytes.
+//! 1. A write enters the history only while this node believes that a quorum of voters is alive. An error before that
+//!    point means that nothing has changed. After it, the only error is [`WriteError::Undecided`].
+//! 2. The node proposes one version of a blob at a time, because a second one could not have seen the first.
+//! 3. If another write wins the race, the node evaluates the precondition again, against the updated record.
+//! 4. The refusal of a request with an idempotency key is ordered too, because an earlier attempt may still be in
+//!    flight.
+//! 5. A client learns a decision only when it is durable on this node.
+//! 6. A client waits at least until its message is durable, because until then only its upload pins the payload.
 
 use std::collections::BTreeSet;
 use std::mem::take;

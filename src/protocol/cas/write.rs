@@ -1,13 +1,7 @@
-//! Conditional writes: ordered messages that every node decides alike (proposal 0026). So only one client gets a lock
-//! that several take by `If-None-Match: *`.
+//! The ordered message that carries a conditional write, and the compare-and-swap rule that decides it.
 //!
-//! A node judges a client's [`Condition`] by its own record, which may be outdated. So it only proposes the version, in an
-//! ordered message. At the delivery every node looks up the blob's last conditional write.
-//!
-//! 1. A write succeeds if and only if its node had seen that one. So each success covers the one before it.
-//! 2. The origin of its version is the history ([`NodeId::of_history`]). Only successes raise that entry of a clock.
-//! 3. A request with a name is decided once. Each further attempt gets the same answer, at any node.
-//! 4. A decision depends only on the messages before it: not on records, members or clocks.
+//! In a closed network the proposer signs the message, so that every node can verify that the proposer may write the
+//! blob.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +24,7 @@ pub struct ConditionalWrite {
     pub history: NodeId,
     /// The blob.
     pub blob: BlobId,
-    /// See [`Condition::request`].
+    /// See [`crate::model::condition::Condition::request`].
     pub request: Option<ContentHash>,
     /// The stamp of the blob's last conditional write that the node had seen.
     pub seen: Stamp,

@@ -1,15 +1,16 @@
-//! Asking: a node fetches the parts of the history that it lacks, from one source after another.
+//! Catch-up: a node fetches the parts of the history that it lacks.
 //!
-//! First the node asks other nodes how far they are ([`Known`]). Then it fetches pages from the node with the greatest
-//! last slot, and among equals from the one with the most messages. If that source fails, the next one takes its place.
-//! After that the node fetches what the others have beyond it. It does the same with all voters at a start, and with a
-//! single node that it met and that is ahead.
+//! The node first asks its peers for their progress ([`Known`]). It fetches pages from the peer with the highest slot,
+//! or with the most messages if slots are equal, and moves to the next peer if that source fails. It then fetches
+//! whatever the others have in addition. This happens with all voters at startup, and later with any single peer that
+//! turns out to be ahead.
 //!
-//! 1. There is one session at a time, and one page request at a time. While the disk is behind, no page is requested.
-//! 2. A page is in the source's delivery order, so everything that the node takes from it can be delivered at once.
-//! 3. If a page brings nothing new and the source has more, the next request starts again at the first thing that is
-//!    missing. If that page brings nothing either, the node drops the source.
-//! 4. A node is **synchronised** when a majority of the voters has answered since it last knew of a gap, and it has
+//! 1. One session runs at a time, with one page request in flight. No page is requested while the disk is behind
+//!    (backpressure).
+//! 2. A page is in the source's delivery order, so its content can be delivered immediately.
+//! 3. If a page brings nothing new although the source has more, the next request restarts at the first missing entry.
+//!    If that also brings nothing, the source is dropped.
+//! 4. A node is **synchronised** when a quorum of voters has answered since it last knew of a gap, and it has
 //!    everything that they had.
 
 use std::collections::{BTreeMap, BTreeSet};

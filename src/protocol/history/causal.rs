@@ -1,31 +1,29 @@
 //! The causal channel: uniform reliable causal broadcast.
 //!
-//! A node delivers a message when a majority of the voters of one epoch has it on disk and everything that came before
-//! it is delivered. This is majority-ack uniform reliable broadcast (Cachin, Guerraoui, Rodrigues, "Introduction to
-//! Reliable and Secure Distributed Programming", 2011, section 3.4.3). What came before is given by the frontier of
-//! [`crate::history::message`] instead of a vector.
+//! A node delivers a message when a quorum (a majority of one epoch's voters) has it on disk and all its causal
+//! dependencies are delivered. This is majority-ack uniform reliable broadcast (Cachin, Guerraoui, Rodrigues,
+//! "Introduction to Reliable and Secure Distributed Programming", 2011, section 3.4.3). A
+//! [message](crate::history::message) lists its dependencies in a frontier instead of a full vector clock.
 //!
-//! 1. **No duplication.** An origin's messages are delivered in the order of their numbers, and the last number
-//!    delivered is on disk with the delivery.
-//! 2. **No creation.** Nodes only send messages that a client gave to their origin.
-//! 3. **Validity.** The node that took a message from a client sends it to the voters again and again until it has
-//!    delivered the message.
-//! 4. **Uniform agreement.** A message that any node has delivered is on the disks of a majority, so it cannot get
-//!    lost. A node that lacks it finds that out when it next compares histories with another node
-//!    ([`Causal::on_history`]).
+//! 1. **No duplication.** An origin's messages are delivered in sequence order, and the last sequence number is
+//!    persisted with the delivery.
+//! 2. **No creation.** Nodes send only messages that a client submitted to their origin.
+//! 3. **Validity.** The origin retransmits a message to the voters until it has delivered the message.
+//! 4. **Uniform agreement.** A message that any node has delivered is on the disks of a quorum, so it is not lost. A
+//!    node that lacks it notices at its next exchange ([`Causal::on_history`]).
 //! 5. **Causal order.** A message is delivered after everything in its frontier.
-//! 6. A silent node sends no message of its own, because it does not know yet whether the message's name is used
-//!    elsewhere.
-//! 7. A node acknowledges a message only when it is on disk, and in the node's present epoch. When the node enters a
-//!    later epoch, it acknowledges its undelivered messages again.
-//! 8. A node takes a message only after everything that comes before it. So every pending message can be delivered, and
-//!    no other node can fill this one with messages that wait for one that never comes.
-//! 9. Pending messages of other nodes are bounded in number and in bytes. A message that waits for nothing but its
-//!    majority is taken beyond these bounds, so that nodes which are all full of different messages make progress.
+//! 6. Until its startup fence is lifted, a node sends no message of its own, because the message's id may already be in
+//!    use.
+//! 7. A node acknowledges a message only when it is on disk, and only in the current epoch. In a new epoch it
+//!    acknowledges its undelivered messages again.
+//! 8. A node accepts a message only after all its dependencies. So every pending message can be delivered, and a peer
+//!    cannot fill the node with messages whose dependencies never arrive.
+//! 9. Pending messages from other nodes are limited in number and size. A message that lacks only its quorum is exempt,
+//!    so that nodes which are full of different messages cannot deadlock.
 //!
-//! A learner's disk does not count for a majority. A learner delivers a message when it knows that a majority has it,
-//! or when another node says that it is delivered. Such a mark is passed on once, like the message. When nothing is
-//! pending, nothing is sent.
+//! A learner (a node without a vote) does not count towards a quorum. It delivers a message when it knows that a quorum
+//! has it, or when another node reports it as delivered. That report is forwarded once, like the message. When nothing
+//! is pending, nothing is sent.
 
 mod early;
 mod retransmission;

@@ -1,7 +1,7 @@
-//! A hash chained over the decided slots. Two nodes have the same hash at a slot only if they have the same batches in
-//! that slot and in all earlier ones.
+//! A hash chain over the decided slots. Two nodes have the same hash at a slot only if their logs agree up to that
+//! slot.
 //!
-//! Disks keep these hashes and nodes compare them, so the bytes that are hashed must never change.
+//! These hashes are stored on disk and compared between nodes, so the hashed encoding must never change.
 
 use blake3::Hasher;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Evidence that two nodes have one key.
+//! The kinds of evidence that another node has, or had, this node's key.
 
 use crate::history::message::MessageId;
 use crate::history::ordered::Ballot;

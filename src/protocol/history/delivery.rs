@@ -1,11 +1,11 @@
-//! Delivery merges both channels into one order at this node.
+//! Merges the causal and the ordered channel into this node's delivery order.
 //!
-//! 1. A slot is delivered after all earlier ones, and after everything in the frontiers of its messages. Both are sure
-//!    to come: the coordinator had delivered what is in a message's frontier before it put the message into a batch,
-//!    and every correct node delivers what one node delivered.
-//! 2. Indexes and numbers are given in order, without gaps, and only once.
-//! 3. Every node skips a message that is not the next one of its origin. Either it was in an earlier batch and is
-//!    delivered once, or the coordinator that made the batch is not honest.
+//! 1. A slot is delivered after all earlier slots, and after the causal dependencies of its messages. Those
+//!    dependencies always arrive: the coordinator had delivered them before it proposed the batch, and every correct
+//!    node delivers what any node has delivered.
+//! 2. Indexes and numbers are assigned in order, without gaps, and only once.
+//! 3. Every node skips a message that is not the next one from its origin. Such a message is either a duplicate from an
+//!    earlier batch, or was proposed by a dishonest coordinator.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,11 +1,10 @@
-//! The interface between a history and the disk: the changes to make durable, and the state to read back.
+//! The storage interface of the history: the changes to persist, and the state to read back.
 //!
-//! 1. The changes of one persist become durable together or not at all. Persists become durable in the order in which
-//!    they were requested.
-//! 2. Each history has its own tables, under its id. When the node joins another history, the old tables stay as they
-//!    are and can still be read.
-//! 3. A message's index is its place 1, 2, 3, ... in this node's delivery order. Indexes have no gaps and are never
-//!    reused.
+//! 1. The changes of one persist are atomic, and persists become durable in the order requested.
+//! 2. Each history has its own tables, keyed by its id. When the node joins another history, the old tables remain
+//!    readable.
+//! 3. A message's index is its position (1, 2, 3, ...) in this node's delivery order. Indexes have no gaps and are
+//!    never reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 

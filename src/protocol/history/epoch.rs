@@ -1,9 +1,9 @@
-//! Epochs: which nodes count for a majority.
+//! Epochs: the sets of voters over which a quorum is counted.
 //!
-//! 1. A majority is counted over all voters of the epoch, including dead ones. It does not depend on which nodes seem
-//!    alive.
-//! 2. Two epochs in a row differ by one voter, so a majority of the one and a majority of the other have a voter in
-//!    common (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 4.1).
+//! 1. A quorum is a majority of all voters of the epoch, including dead ones. It does not depend on the failure
+//!    detector.
+//! 2. Consecutive epochs differ by one voter, so their quorums always intersect (single-server membership change:
+//!    Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 4.1).
 
 use std::collections::BTreeSet;
 

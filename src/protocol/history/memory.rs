@@ -1,4 +1,4 @@
-//! A history store in memory, for running the machines alone and for the simulator.
+//! An in-memory history store, for tests and the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,12 @@
-//! Messages and their names.
+//! Messages of the history, and their ids.
 //!
-//! 1. An origin numbers its causal and its ordered messages separately, from 1. It never uses a name twice while its
-//!    disk remembers; a node whose disk has forgotten messages becomes another origin. Causal numbers have no gaps.
-//!    Ordered numbers have some: after a restart, a node skips the numbers under which it may have sent messages that
-//!    its disk lost. The first message after such a gap names the last one before it in its frontier.
-//! 2. A message's frontier names what its origin had delivered or sent before it. The order of an origin's messages in
-//!    one channel follows from their numbers and is not written down.
+//! 1. An origin numbers its causal and its ordered messages separately, starting at 1, and never reuses an id. A node
+//!    whose disk has lost messages becomes a new origin.
+//! 2. Causal sequence numbers have no gaps. Ordered ones can: after a restart, a node skips the numbers of messages
+//!    that it may have sent but not persisted. The first message after a gap names the last one before the gap in its
+//!    frontier.
+//! 3. A message's **frontier** lists its causal dependencies: what its origin had delivered or sent before it. Earlier
+//!    messages of the same origin and channel are implied by the sequence number.
 
 use std::collections::BTreeSet;
 use std::fmt;

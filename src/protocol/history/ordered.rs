@@ -1,32 +1,32 @@
-//! The ordered channel decides which batch of messages is in which slot, the same on every node.
+//! The ordered channel: Multi-Paxos consensus on which batch of messages fills each slot of the log.
 //!
-//! It is Paxos (Lamport, "Paxos Made Simple", 2001) with the step names of a transaction. Each decision is a slot. A
-//! coordinator prepares once for a slot and all later ones in the same epoch, and proposes one slot at a time.
+//! The algorithm is from Lamport, "Paxos Made Simple" (2001), with its steps named like those of a transaction. The
+//! leader is called the **coordinator** and the acceptors are **voters**. Leader election is phase 1: a coordinator
+//! prepares once for a slot and all later slots of the epoch, and then proposes one slot at a time.
 //!
 //! | step | Paxos | | step | Paxos |
 //! |---|---|---|---|---|
 //! | Start | prepare (1a) | | Received | accepted (2b) |
 //! | Confirm | promise (1b) | | Commit | the decision, sent to the voters |
-//! | Update | accept (2a) | | Rollback | a ballot given up |
+//! | Update | accept (2a) | | Rollback | an abandoned ballot |
 //!
-//! 1. A slot is decided when a majority of all voters of its epoch has the same batch durably under the same ballot.
-//!    The epoch of a slot follows from the slots before it, so a node proposes for a slot only if it knows all of them.
-//! 2. A voter confirms a ballot or accepts a batch only when that is durable, and only if it has confirmed no greater
-//!    ballot. A coordinator sends a Start only when its own ballot is durable, so no ballot is used twice.
-//! 3. For each slot a coordinator proposes the batch that was reported with the greatest ballot. If none was reported,
-//!    it proposes a batch of its own.
-//! 4. A voter's answers depend on ballots alone, never on what else it is doing.
-//! 5. A message has one place in the order. If a later batch contains it again, every node skips that entry, because an
-//!    origin's messages are in the order of their numbers ([`takes_its_place`]).
-//! 6. A new coordinator proposes nothing until it knows every slot that a confirming voter knows to be decided.
-//! 7. The Commit of a slot goes along with the next Update. If none follows within [`COMPANY`], the Commit is sent by
-//!    itself.
-//! 8. A voter whose messages are the only ones in [`ALONE`] slots in a row becomes the coordinator.
-//! 9. A slot for which a batch was accepted is decided, even if the coordinator is gone and no other message waits: a
-//!    voter that hears no more of the batch starts a ballot.
+//! 1. A slot is decided when a quorum (a majority of its epoch's voters) has durably accepted the same batch under the
+//!    same ballot. Earlier slots determine a slot's epoch, so a node proposes only when it knows all of them.
+//! 2. A voter confirms a ballot or accepts a batch only after persisting it, and only if it has confirmed no higher
+//!    ballot. A coordinator persists its ballot before it sends Start, so no ballot is used twice.
+//! 3. For each slot, a coordinator proposes the batch that was reported with the highest ballot, or its own batch if
+//!    none was reported.
+//! 4. A voter's answers depend only on ballots, never on what else it is doing.
+//! 5. A message has one position in the order. If a later batch repeats it, every node skips the duplicate
+//!    ([`takes_its_place`]).
+//! 6. A new coordinator proposes nothing until it has every slot that a confirming voter knows to be decided.
+//! 7. A Commit is piggybacked on the next Update, or sent alone if no Update follows within [`COMPANY`].
+//! 8. A voter becomes the coordinator when [`ALONE`] consecutive slots contain only its messages.
+//! 9. A slot with an accepted batch is eventually decided, even if the coordinator fails and no other message is
+//!    waiting: a voter that hears nothing more about the batch starts a new ballot.
 //!
-//! A coordinator may put a message into a batch only if everything in its frontier is delivered at its node. The caller
-//! passes a function that checks this ([`Ready`]).
+//! A coordinator may propose a message only after it has delivered the message's causal dependencies. The caller
+//! supplies that check ([`Ready`]).
 
 mod coordinating;
 mod forwarded;
@@ -424,8 +424,8 @@ impl Ordered {
         [busy, untold, ballot, hand_over, self.participates_until, self.forwarded.deadline()].into_iter().flatten().min()
     }
 
-    /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this node
-    /// waits no longer than usual between its ballots.
+    /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this
+    /// node waits no longer than usual between its ballots.
     pub fn on_minority(&mut self) {
         self.silence = SILENCE;
     }

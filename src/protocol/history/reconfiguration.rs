@@ -1,17 +1,16 @@
-//! Seats: which nodes vote in the next epoch, and when that epoch may begin.
+//! Reconfiguration (membership change of the voters): who votes in the next epoch, and when that epoch may begin.
 //!
-//! A learner that has caught up asks to become a voter. If there is a vacancy, or its voter has been gone for [`VOTER_GRACE`], a
-//! voter **seals** the epoch and then proposes the next one. A voter that has been gone for that long and that an
-//! operator has forgotten loses its vote even if no learner takes it. A voter that lives keeps its vote, whoever claims
-//! that it is forgotten: it refutes the claim within the grace. A voter that is about to stop may give up its vote
+//! A learner that has caught up asks to become a voter. If there is a vacancy, or a voter has been down for
+//! [`VOTER_GRACE`], a voter **seals** the current epoch and proposes the next one. A voter that has been down that long
+//! and that an operator has forgotten is removed even without a replacement. A live voter that is falsely reported as
+//! forgotten refutes the claim within the grace period and keeps its vote. A voter that is shutting down may resign
 //! ([`super::replica::Replica::retire`]).
 //!
-//! 1. An epoch is changed only when it is sealed. For that, a majority of its voters first say which messages they
-//!    have. The epoch is sealed when a majority has every message that was named. So a majority of this epoch holds
-//!    every message that any node delivered because of an earlier epoch's majority. Nothing is lost as long as fewer
-//!    than half of the voters of each epoch fail.
-//! 2. A sealed epoch stays sealed. Messages that are delivered in it later are sealed with the next epoch.
-//! 3. Which nodes seem alive never decides a majority. It only decides which epoch is proposed next.
+//! 1. An epoch ends only after it is sealed. First a quorum of its voters lists the messages that they have. The epoch
+//!    is sealed when a quorum has every listed message. So a quorum of this epoch holds every message that was
+//!    delivered in an earlier one, and nothing is lost while fewer than half of each epoch's voters fail.
+//! 2. A sealed epoch stays sealed. Messages delivered in it later are covered when the next epoch is sealed.
+//! 3. The failure detector never affects a quorum. It only determines which epoch is proposed next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

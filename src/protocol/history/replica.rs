@@ -1,26 +1,26 @@
-//! A replica is one node's part in the history: both channels and everything around them, behind one interface.
+//! One node's replica of the history: both channels and their supporting state machines, behind one interface.
 //!
-//! | machine | its part |
+//! | state machine | responsibility |
 //! |---|---|
-//! | [`Causal`], [`Ordered`] | the channels |
-//! | [`Delivery`] | merges both into one order at this node |
-//! | [`SendQueue`] | collects the news for each node |
-//! | [`Asking`], [`Sending`] | fetch and send missing history |
-//! | [`Reconfiguration`] | decides who votes next |
-//! | [`Forks`] | notices nodes that have another batch in a slot |
+//! | [`Causal`], [`Ordered`] | the two channels |
+//! | `Delivery` | merges them into this node's delivery order |
+//! | `SendQueue` | batches outgoing messages for each peer |
+//! | `Asking`, `Sending` | catch-up: fetch and serve missing history |
+//! | `Reconfiguration` | changes the set of voters |
+//! | `Forks` | detects peers whose log has diverged |
 //!
-//! What must hold:
+//! Invariants:
 //!
-//! 1. A node tells nodes of another history nothing about this one, and takes nothing of theirs.
-//! 2. A node that belongs to no history stores its clients' messages, and sends them once it belongs to one.
-//! 3. A node leaves a history for another one only if it knows of nothing that was decided or delivered in it, or if an
-//!    operator says so.
-//! 4. After a start a node is silent until it is synchronised: it does not vote, and it withholds its clients'
-//!    messages. See [`fence`].
-//! 5. Everything that follows from a change of the durable state waits for the disk. Persists are reported in their
+//! 1. A node exchanges no messages or slots with nodes of another history.
+//! 2. A node that belongs to no history stores its clients' messages, and sends them after it joins one.
+//! 3. A node switches to another history only if it knows of nothing decided or delivered in its own, or on an
+//!    operator's command.
+//! 4. After startup a node is fenced until it has caught up: it does not vote, and it withholds its clients' messages.
+//!    See `fence`.
+//! 5. The consequences of a change to the durable state wait until the change is on disk. Persists are reported in
 //!    order.
-//! 6. A client learns the place of its message before the delivery is durable only if the disk has the slot's batch.
-//!    After a crash, causal messages come after that slot. See [`answered`].
+//! 6. A client learns its message's position before the delivery is durable only if the slot's batch is on disk. After
+//!    a crash, causal messages are delivered after that slot.
 
 mod catching_up;
 mod fence;

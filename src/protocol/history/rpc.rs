@@ -1,6 +1,6 @@
-//! The calls that nodes make to each other about a history, and the answers.
+//! The RPCs between replicas of a history, and their answers.
 //!
-//! Every call names its history. A node of another history refuses the call, whatever is in it.
+//! Every call carries the id of its history. A node that belongs to another history refuses the call.
 
 mod parts;
 
@@ -48,7 +48,8 @@ pub enum Ask {
     Versions(Known),
     /// Asks for a page of history. Answered by [`HistoryAnswer::Update`].
     UpdateMe(UpdateMe),
-    /// The sender, a learner, has everything up to that slot and asks to become a voter. Answered by [`HistoryAnswer::Taken`].
+    /// The sender, a learner, has everything up to that slot and asks to become a voter. Answered by
+    /// [`HistoryAnswer::Taken`].
     #[serde(rename = "seat")]
     Promote(u64),
     /// Asks a voter which messages it has, to seal that epoch. Answered by [`HistoryAnswer::Holdings`].

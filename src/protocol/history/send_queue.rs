@@ -1,9 +1,9 @@
-//! Calls collect the news for another node while an earlier call to that node is under way.
+//! The send queue: batches the messages and decided slots for a peer while an earlier call to that peer is in flight.
 //!
-//! 1. One call at a time is under way to a node, so a burst of messages costs a few calls instead of one for each
-//!    message. Only this node's own messages to a voter do not wait: they go in a second call.
-//! 2. The size of a call and the number of waiting calls are bounded. News that does not fit is dropped: nodes
-//!    retransmit what must arrive, or find it when they compare histories.
+//! 1. One call to a peer is in flight at a time, so a burst of messages costs only a few calls. The exception is this
+//!    node's own messages to a voter, which may use a second call.
+//! 2. The size of a batch and the number of queues are bounded, and whatever does not fit is dropped. Retransmission
+//!    and catch-up recover it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

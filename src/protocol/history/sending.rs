@@ -1,9 +1,9 @@
-//! Sending: pages of this node's history, for nodes that ask for an update.
+//! Serves pages of this node's history to peers that are catching up.
 //!
-//! 1. A page is in this node's delivery order. Everything that comes before a piece is earlier in the pages or known to
-//!    the asking node, so that node can deliver the pieces one after another.
-//! 2. At most [`MAX_SERVED`] nodes are served at once, at most half of them nodes that this one has not met. A page
-//!    reads at most [`MAX_SCANNED`] places. So the core never stalls.
+//! 1. A page is in this node's delivery order. Every dependency of an entry is either earlier in the pages or already
+//!    known to the peer, so the peer can deliver the entries in sequence.
+//! 2. At most [`MAX_SERVED`] peers are served at once, and at most half of them may be unverified. A page scans at most
+//!    [`MAX_SCANNED`] entries, so that the core never stalls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,8 @@
-//! What a node is doing, in the states of the founding table (`proposals/0013-message-history.md`).
+//! A replica's current activity, expressed in the states of the table in proposal 0013.
 //!
-//! Four things may be under way at once: a transaction as coordinator, a transaction as participant, an update that
-//! this node asked for, and updates that it sends. Each has its own line of states, and a signal moves the line that it
-//! concerns. The protocol does not depend on the states: answers follow from ballots alone. The states are there for
-//! people.
+//! Four activities can run concurrently: a transaction as coordinator, a transaction as participant, fetching an
+//! update, and serving updates. Each has its own state. The states exist only for status reports: the protocol depends
+//! on ballots, not on them.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
-//! Dead members and those that left. They are tried for ever, because every partition may end.
+//! Reconnection to members that are dead or have left. They are retried forever, because any network partition may
+//! heal.
 //!
-//! 1. All together, they are tried at most once a second.
-//! 2. None is tried sooner than its own pause, which grows from try to try up to [`super::LONGEST_PAUSE`].
-//! 3. Of those whose pause is over, the one heard last comes first. Every fourth try goes to the one that has waited
-//!    longest, so that each gets its turn, however many are dead.
+//! 1. At most one of them is tried per second.
+//! 2. Each has its own backoff, which grows up to [`super::retry::LONGEST_PAUSE`].
+//! 3. Among those that are due, the most recently heard member is tried first. Every fourth attempt goes to the member
+//!    that has waited longest, so that none is starved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,13 +1,13 @@
-//! Which members this node has met, and which it knows only from others.
+//! Separates verified members from members that this node has only heard about.
 //!
-//! Any node can send a list of members, and one message can name ten thousand that do not exist.
+//! Any node can send a member list, and one message can name ten thousand members that do not exist.
 //!
-//! 1. A member that answered a call at its address is **met**. All others are strangers. A member that moves is a
-//!    stranger until it answers at the new address.
-//! 2. Only met members are on disk, so a member that is known from an earlier run was met in one.
-//! 3. Nodes talk to members that they have met, with two exceptions: half of the exchanges, and one of several members
-//!    picked at once, go to strangers, so that real ones are met soon.
-//! 4. A stranger makes way for a newcomer if the list is full.
+//! 1. A member that has answered a call at its address is **met**. All others are **strangers**. A member that changes
+//!    its address is a stranger until it answers at the new one.
+//! 2. Only met members are stored on disk, so members loaded at startup count as met.
+//! 3. A node normally picks met members as peers. Half of the exchanges, and one of several members picked together, go
+//!    to strangers, so that real ones are soon verified.
+//! 4. If the list is full, a stranger is evicted for a new member.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

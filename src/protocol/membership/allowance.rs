@@ -1,10 +1,10 @@
-//! How much of its time a node spends on a guest: a leaky bucket for each of them.
+//! Rate limiting for guests: a leaky bucket for each guest limits how much of this node's time it can use.
 //!
-//! Each piece of work has a price of some four times what it takes a core. A guest's debt shrinks with the clock, so in
-//! the long run the guest gets about a quarter of the core's time, however many nodes it has.
+//! Each piece of work has a price of about four times its real cost, which is added to the guest's debt. The debt
+//! drains in real time, so a guest gets about a quarter of the core's time, however many nodes it has.
 //!
-//! 1. With a debt of [`PAUSED`], this node asks the guest for no more records.
-//! 2. With a debt of [`REFUSED`], it answers the guest's requests as busy.
+//! 1. At a debt of [`PAUSED`], this node stops requesting records from the guest.
+//! 2. At a debt of [`REFUSED`], it answers the guest's requests as busy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Addresses that are not members: bootstrap nodes, and addresses that operators introduced.
+//! Seed addresses that are not members: bootstrap nodes, and addresses that an operator introduced.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

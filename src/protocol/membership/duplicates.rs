@@ -1,24 +1,21 @@
-//! One key, one node: a node notices that another node has, or had, the same key.
+//! Detects duplicate keys: another node has, or had, the same key as this one.
 //!
-//! If a data folder is copied and started twice, two nodes have one key. If a data folder is restored from a backup,
-//! the node has forgotten what it told others. Both then write with stamps that other nodes take as proof that the
-//! writer had seen all its earlier writes, so they replace versions that they never saw. The cure is the same as with
-//! `--restored`: keep the blobs, take a new key.
+//! This happens when a data folder is copied and started twice, or restored from a backup. The vector clocks of such a
+//! node claim that it has seen all earlier writes under its id, so its writes would supersede versions that it never
+//! saw. The remedy is the same as with `--restored`: keep the blobs and generate a new key.
 //!
-//! 1. Stamps and incarnations leave a node only after they are on its disk, and an address lasts as long as a run. So
-//!    each of these is evidence: a record that names a stamp of this node beyond those that its own store knows for
-//!    that blob; a claim of an incarnation beyond its own; a claim that it is at another address in this run; a
-//!    message, a ballot or a vote of its own in the history that it does not remember. None of them happens to a node
-//!    that is alone with its key and forgot nothing, even if it crashed, moved, or was wrongly declared dead.
-//! 2. Claims about earlier runs are no evidence: the node may have started again under another address.
-//! 3. Only the node that makes the next key has it. So each of two nodes with one key gives it up at most once, and
-//!    then both are alone with theirs.
-//! 4. A node believes what others say of its past only while it may have forgotten some of it: until [`DOUBT`] after
-//!    another node first answered it in this run. Later it refutes such a claim with a greater incarnation. A copy
-//!    that starts later is still in its own first minute, so the copy gives way. An open network signs nothing, so
-//!    there a liar can still make a node that has just started give up its key.
-//! 5. A key that replaced another one in this run never belonged to another node. The node keeps it, whatever others
-//!    say.
+//! 1. Stamps and incarnations leave a node only after they are durable, and its address is fixed while the process
+//!    runs. So each of the following is evidence: a record with a stamp of this node that its store does not know; a
+//!    claim with a higher incarnation than its own; a claim that it is at another address in this run; a message,
+//!    ballot or vote of its own that it does not remember. A crash, a move or a false declaration of death produces
+//!    none of these.
+//! 2. Claims about earlier runs are not evidence, because the node may have restarted at another address.
+//! 3. A new key is known only to the node that generates it. So each of two nodes with one key replaces it at most
+//!    once.
+//! 4. A node believes such evidence only until [`DOUBT`] after a peer first answered it in this run. After that it
+//!    refutes the claim with a higher incarnation, so the copy that started later is the one that yields. An open
+//!    network signs nothing, so a malicious peer can make a node that has just started replace its key.
+//! 5. A key that was generated in this run cannot belong to another node. The node keeps it, whatever peers claim.
 
 use std::time::Duration;
 

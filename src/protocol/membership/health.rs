@@ -1,14 +1,14 @@
-//! Local health: a node that is under strain itself judges others more slowly.
+//! Lifeguard's local health multiplier: an overloaded node waits longer before it suspects others.
 //!
-//! Lifeguard, section IV-A ("Local Health Aware Probe"): a saturating counter from 0 to S, "starting at zero". Timeouts
-//! are multiplied by the counter plus one.
+//! The score is a saturating counter that starts at zero (Lifeguard, section IV-A, "Local Health Aware Probe").
+//! Timeouts are multiplied by the score plus one.
 //!
-//! | what | change |
+//! | event | change |
 //! |---|---|
 //! | a probe was answered | -1 |
-//! | a probe was not answered, and none of the nodes asked to probe too answered either | +1 |
-//! | this node had to refute its own suspicion or death | +1 |
-//! | a timer was served late | +1 |
+//! | a probe was not answered, and none of the helpers answered either | +1 |
+//! | this node had to refute a suspicion or its death | +1 |
+//! | a timer fired late | +1 |
 
 use std::time::Duration;
 

@@ -1,19 +1,17 @@
-//! Heartbeats on the local network. With them, nodes on one segment find each other without a bootstrap node and notice
-//! quickly when one falls silent.
+//! LAN discovery: with heartbeats, nodes on one network segment find each other without a bootstrap node, and detect
+//! failures quickly.
 //!
-//! Every [`INTERVAL`] a node sends one small datagram to all nodes on its segment, and hears theirs. This module keeps
-//! which nodes it hears that way and which have fallen silent. What a heartbeat says of its sender is a claim like any
-//! other and goes to membership.
+//! Every [`INTERVAL`] a node sends one small datagram to its segment. This module tracks which neighbours are heard and
+//! which have fallen silent. The content of a heartbeat is an ordinary membership claim.
 //!
-//! 1. Silence alone is only a doubt, which no other node hears of. The node calls the silent member at once. Only if
-//!    the call fails does it raise a suspicion that others hear of.
-//! 2. A doubt ends with any sign of life, or when membership has judged. A member that answers calls but sends no
-//!    heartbeats is doubted once, and watched again from its next heartbeat on.
-//! 3. A node that was late itself doubts no member (the observation behind Lifeguard, Dadgar, Phillips, Currey, DSN-W
-//!    2018: a slow member accuses healthy ones): if its own heartbeat comes late, it gives all neighbours a fresh
-//!    start.
-//! 4. At most [`MAX_NEIGHBOURS`] are watched. Beyond that, heartbeats still refresh members, but only exchanges notice
-//!    their silence, and heartbeats introduce no new nodes.
+//! 1. Missing heartbeats cause only a local doubt. The node calls the silent member immediately, and spreads a
+//!    suspicion only if that call fails.
+//! 2. A doubt ends with any message from the member, or when the failure detector reaches a verdict. A member that
+//!    answers calls but sends no heartbeats is doubted once, and monitored again from its next heartbeat.
+//! 3. If this node's own heartbeat is late, it resets the timers of all neighbours instead of doubting them. As
+//!    Lifeguard observes, a slow member tends to accuse healthy ones (Dadgar, Phillips, Currey, DSN-W 2018).
+//! 4. At most [`MAX_NEIGHBOURS`] are monitored. Beyond that limit heartbeats still refresh known members, but they
+//!    introduce no new nodes and their absence goes unnoticed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

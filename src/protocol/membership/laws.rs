@@ -1,4 +1,4 @@
-//! Laws that membership keeps, whatever comes in whatever order.
+//! Property tests: the invariants of membership hold for any sequence of events.
 
 use proptest::prelude::*;
 use rand::SeedableRng;

@@ -1,11 +1,10 @@
-//! The live members as a dense list. The cost of drawing some at random depends on how many are drawn, not on how many
-//! there are.
+//! The live members as a dense list, so that sampling k random peers takes time proportional to k.
 //!
-//! They also form a graph, the same at all nodes that know the same members, along which nodes pass on what all nodes
-//! must hear. Among n nodes in the order of their ids, the one at place i has the `d` successors d i, d i + 1, ...
-//! (modulo n). After k steps that is d^k places in a row, so all nodes are reached in log n (base d) steps, rounded up,
-//! with d copies for each node (Imase, Itoh, "Design to Minimize Diameter on Building-Block Network", 1981). If nodes
-//! are missing or views differ, most nodes are reached all the same, by another of their d predecessors.
+//! The list also defines an overlay graph for broadcasts, which is the same on all nodes that know the same members.
+//! With n nodes sorted by id, the node at position i has the `d` successors d i, d i + 1, ... (modulo n). So a
+//! broadcast reaches all nodes in log n (base d) steps, rounded up, and each node receives d copies (Imase, Itoh,
+//! "Design to Minimize Diameter on Building-Block Network", 1981). If nodes are down or their views differ, most nodes
+//! are still reached through another predecessor.
 
 use std::collections::{BTreeMap, BTreeSet};
 

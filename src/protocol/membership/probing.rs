@@ -1,16 +1,14 @@
-//! Probes: does a member answer this node, or any other one?
+//! The probes of the SWIM failure detector (section 3.1 of the paper).
 //!
-//! SWIM (section 3.1): if a member does not answer a direct probe in time, k others probe it on this node's behalf, so
-//! that one lossy path alone makes no member suspect. The exchange is the direct probe; along with the others this node
-//! tries once more itself. As long as no other node has answered, others are asked up to [`ROUNDS`] times in the time
-//! that there is. Where messages are lost, each further round makes it far less likely that only messages were lost. If
-//! the first round ends the probe, the others cost nothing.
+//! The periodic exchange serves as the direct probe. If a member does not answer in time, k helpers probe it
+//! indirectly, so that one lossy path cannot make it suspect. This node retries at the same time. While no helper has
+//! answered, new helpers are asked, in up to [`ROUNDS`] rounds. Each round makes a false positive from message loss
+//! much less likely.
 //!
-//! 1. A member is under one probe at a time, whatever calls to it are under way.
-//! 2. A probe succeeds with any message from the member, or if one other node says that the member answers.
-//! 3. A probe fails only when the time is up, or when every node that was asked, this one included, failed to reach the
-//!    member.
-//! 4. At most [`ROUNDS`] times [`HELPERS`] others are asked for one probe.
+//! 1. At most one probe of a member runs at a time, however many calls to it are in flight.
+//! 2. A probe succeeds on any message from the member, or when one helper reports that the member answers.
+//! 3. A probe fails only when it times out, or when this node and every helper have failed to reach the member.
+//! 4. One probe uses at most [`ROUNDS`] times [`HELPERS`] helpers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! When to try a node again that does not answer: for ever, with a growing pause.
+//! Backoff for a node that does not answer: it is retried forever, at growing intervals.
 
 use std::time::Duration;
 

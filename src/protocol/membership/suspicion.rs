@@ -1,15 +1,15 @@
-//! How long a suspect has to refute the suspicion before it is dead: the fewer nodes suspect it, the longer.
+//! The suspicion timeout: how long a suspect has to refute before it is declared dead. Each independent confirmation
+//! shortens it.
 //!
-//! Lifeguard (Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection", arXiv
-//! 1707.00788, section IV-B), where C counts the independent suspicions since the first and K is how many are looked
-//! for:
+//! The formula is from Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
+//! Detection" (arXiv 1707.00788, section IV-B). C is the number of confirmations received, and K the number expected:
 //!
 //! ```text
 //! SuspicionTimeout = max(Min, Max - (Max - Min) * log(C + 1) / log(K + 1))
 //! ```
 //!
-//! 1. Only a suspicion by yet another node shortens the time. Hearing of the same one again does not.
-//! 2. If no other node could confirm it, as in a network of two, the time is the shortest.
+//! 1. Only a suspicion from a new node counts as a confirmation. A repeated one does not.
+//! 2. If no other node could confirm, as in a network of two, the minimum timeout applies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

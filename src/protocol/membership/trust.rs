@@ -1,12 +1,12 @@
-//! Whose word counts for what.
+//! The trust model: which unsigned statements a node believes from which peer.
 //!
 //! | a node of | is believed about |
 //! |---|---|
-//! | this node's own owner, or the founder | everything: it is **trusted** |
+//! | this node's owner, or the founder | everything: it is **trusted** |
 //! | a guest that may vote | the message history, and the state of that guest's nodes |
-//! | another guest | the state of that guest's nodes |
+//! | any other guest | the state of that guest's nodes |
 //!
-//! Everything else needs a signature. In an open network every node is trusted.
+//! Everything else requires a signature. In an open network every node is trusted.
 
 use uuid::Uuid;
 

@@ -1,12 +1,11 @@
-//! How often a node calls addresses where no node has answered yet.
+//! Limits calls to unverified addresses, to prevent amplification attacks.
 //!
-//! A node calls any member that it hears of, and asks others to call it too. So one message could make a whole network
-//! call any address.
+//! A node calls every member that it hears of, and asks other nodes to probe it too. Without a limit, one forged
+//! message could make the whole network flood any address.
 //!
-//! 1. An address where no member has answered is called [`MOST_CALLS`] times at once, and then once in [`PAUSE`],
-//!    whichever node wants it called and under however many names. So a node that comes late, or comes back, is met
-//!    soon.
-//! 2. At most [`MOST_ADDRESSES`] such addresses are called in that time.
+//! 1. An address at which no member has answered gets a burst of [`MOST_CALLS`] calls and then one per [`PAUSE`],
+//!    regardless of who asks and under which id. So a node that starts late or returns is still found soon.
+//! 2. At most [`MOST_ADDRESSES`] such addresses are called in that period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,7 @@
-//! Closed networks, whose members are invited.
+//! Admission to a closed network: invitations, the certificate chain of a node, and expulsion.
 //!
-//! Each owner has a key. The founder's is the key of the network. A chain of signatures leads from it to every node:
+//! Each owner has a key, and the founder's key identifies the network. A chain of signatures leads from it to every
+//! node:
 //!
 //! ```text
 //! network --> invitation --> guest's key --> invitation --> node     a node of a guest
@@ -8,16 +9,17 @@
 //! network ---------------------------------> invitation --> node     a node of the founder
 //! ```
 //!
-//! 1. An [`Invitation`] is a key pair. Its secret half is in the text that a person copies, and the invited node signs
-//!    its own key with it. The whole chain is the node's [`Admission`].
-//! 2. Every claim about a member carries the admission in its [`Proof`]. So all nodes learn who is a member as they
-//!    learn everything else about members, also those that are away when it joins.
-//! 3. An invitation ends, a membership does not. A node checks the end of an invitation, and how many nodes it is for,
-//!    unless a node that it trusts has done so. If an invitation is used at two nodes at once, both newcomers get in.
-//! 4. An [`Expulsion`] overrides all claims about a node, whenever they were made. It also ends the invitation with
-//!    which the node came, so that a lost machine cannot use the rest of it.
+//! 1. An [`Invitation`] is a key pair. Its secret key is in the text that the user copies, and the invited node uses it
+//!    to sign its own key. The complete chain is the node's [`Admission`].
+//! 2. Every claim about a member carries the admission in its [`Proof`]. So membership spreads by ordinary gossip, even
+//!    to nodes that were offline when the member joined.
+//! 3. An invitation expires, but a membership does not. A node checks an invitation's expiry and number of uses, unless
+//!    a trusted node has already done so. If an invitation is used at two nodes simultaneously, both new nodes are
+//!    admitted.
+//! 4. An [`Expulsion`] overrides all claims about a node, older or newer. It also revokes the node's invitation, so
+//!    that a lost machine cannot spend the remaining uses.
 //!
-//! Every signature covers a text that says what is signed, the network's key, and binary fields.
+//! Every signature covers a purpose string, the network's key, and the binary fields.
 
 mod credentials;
 mod invitation;

@@ -1,4 +1,4 @@
-//! The ids that match a result to its request, and the target of a call.
+//! The ids that match an asynchronous result to its request, and the address of a call.
 
 use crate::model::ids::NodeId;
 
@@ -27,7 +27,7 @@ pub struct TransferId(pub u64);
 pub struct Target {
     /// The node expected there; `None` if an operator gave only the address.
     pub id: Option<NodeId>,
-    /// The id made from the key that it must show: see [`Member::key_id`].
+    /// The id made from the key that it must show: see [`super::member::Member::key_id`].
     pub key: Option<NodeId>,
     /// Base URL.
     pub address: String,

@@ -1,4 +1,4 @@
-//! Changes, their preconditions, and the decisions about conditional writes.
+//! The values of a write: the change to a blob, its optional precondition, and the decision about a conditional write.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
-//! Grants: what a client of a closed network may do, and until when.
+//! Grants: the permissions of a client in a closed network, with an expiry time.
 //!
-//! 1. A token is a grant with the signature of the node that issued it. Other nodes need only that node's key to check
-//!    it, so a fresh token works everywhere at once.
-//! 2. A shared link is a node's signature for one blob and an end. No node remembers it.
-//! 3. Both hold at the nodes of the issuer's owner, until they end or the issuer is expelled.
-//! 4. The [`ledger`] has what a signature cannot say: revocations, bytes used, and the secrets of key pairs.
+//! 1. An access token is a grant signed by the issuing node. Other nodes need only the issuer's public key to verify
+//!    it, so a new token works everywhere immediately.
+//! 2. A shared link is a node's signature over one blob and an expiry time. No node stores it.
+//! 3. Both are valid at all nodes of the issuer's owner, until they expire or the issuer is expelled.
+//! 4. The [`ledger`] holds the state that a signature cannot carry: revocations, bytes used, and the secrets of S3 key
+//!    pairs.
 
 pub mod ledger;
 

@@ -1,18 +1,16 @@
-//! The horizon: the greatest numbers that a node accepts in a peer's message.
+//! The horizon: upper bounds on the counters and timestamps that a node accepts from peers.
 //!
-//! Nodes count on from what they hear. A node refutes a claim with the next incarnation, a coordinator takes over with
-//! the next ballot, and a write gets a stamp after those that it replaces. Without a horizon, a node that sends the
-//! greatest possible number would win for ever.
+//! Nodes increment the numbers that they receive: a refutation uses the next incarnation, a new coordinator the next
+//! ballot, and a write a later stamp. Without a bound, a peer that sent the maximum value would win forever.
 //!
-//! 1. Incarnations, ballots, slots, messages and records happen one after the other. So none of their numbers is
-//!    greater than the microseconds since 1970.
-//! 2. A stamp lies at most [`AHEAD`] in the future.
-//! 3. The horizon moves on with the clock. Whatever number a liar sends, other nodes can use a greater one a moment
+//! 1. Incarnations, ballots, slots, messages and records are created sequentially, so none of their numbers can exceed
+//!    the microseconds since 1970.
+//! 2. A stamp may be at most [`AHEAD`] in the future.
+//! 3. The horizon advances with the clock. Whatever number a malicious peer sends, a greater one is valid a moment
 //!    later.
-//! 4. Sums of a few numbers within the horizon fit into 64 bits.
+//! 4. The sum of a few numbers within the horizon fits in 64 bits.
 //!
-//! Nodes whose clocks differ may disagree for as long as the clocks do, and only about numbers that no honest node
-//! reaches.
+//! Nodes with clock skew can disagree about the horizon, but only for numbers that no honest node reaches.
 
 use crate::model::stamp::Stamp;
 use crate::model::time::WallTime;

@@ -1,7 +1,7 @@
-//! The names of nodes, blobs and payloads. (A version's name contains its stamp: see [`crate::model::version`].)
+//! The ids of nodes, blobs and payloads. Version ids are in [`crate::model::version`].
 //!
-//! Every name has exactly one spelling, so that two nodes never hold the same thing under two names: GUIDs are
-//! lower-case and hyphenated, hashes lower-case hexadecimal.
+//! Every id has one canonical text form, so that two nodes never store the same thing under different names: GUIDs are
+//! lowercase with hyphens, and hashes are lowercase hexadecimal.
 
 use std::fmt;
 use std::str::FromStr;
@@ -54,8 +54,8 @@ macro_rules! guid {
             type Err = NameError;
 
             fn from_str(text: &str) -> Result<Self, NameError> {
-                // The parser also accepts braces, URNs and text without hyphens, which are of other lengths. Capitals are
-                // read (RFC 9562 section 4) but never written.
+                // The parser also accepts braces, URNs and text without hyphens, which are of other lengths. Capitals
+                // are read (RFC 9562 section 4) but never written.
                 let uuid = Uuid::try_parse(text).ok().filter(|_| text.len() == 36);
                 uuid.map(Self).ok_or_else(|| NameError::new(text, GUID))
             }

@@ -1,8 +1,8 @@
-//! Items: what two nodes compare instead of records.
+//! Items: the 16-byte digests of records that set reconciliation compares.
 //!
-//! An item is 16 bytes: a keyed hash of the GUID and a keyed hash of the live versions. So equal items mean equal
-//! records, unless two 64-bit hashes collide; then the nodes find the difference at the next change. The key is derived
-//! from the cluster's name, so the sets of different clusters are unrelated.
+//! An item is a keyed hash of the GUID plus a keyed hash of the live versions. Equal items mean equal records, unless
+//! two 64-bit hashes collide, in which case the record's next change reveals the difference. The hash key is derived
+//! from the cluster name, so the items of different clusters are unrelated.
 
 use crate::model::ids::BlobId;
 use crate::model::object::Object;

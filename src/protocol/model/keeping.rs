@@ -1,10 +1,13 @@
-//! What the core and its store tell each other about copies.
+//! The contract between the core and the store about local copies of payloads.
 //!
-//! A copy is **kept** or **cache**. A store has to keep these rules:
+//! A copy is either **kept** (a replica that counts towards the replication factor) or **cache**. A store must follow
+//! these rules:
 //!
-//! 1. It may remove cache at any time, unless a write pins it. It removes a kept copy only if nothing claims it.
-//! 2. An upload is kept. So is every copy from the commit on in which a new version or a conditional write names it.
-//! 3. Only [`KeepingChange::HandOff`] makes a kept copy cache.
+//! 1. It may evict cache at any time, unless a write has pinned it. It removes a kept copy only when nothing references
+//!    it.
+//! 2. An upload is kept. Any other copy becomes kept in the commit in which a new version or a conditional write
+//!    references it.
+//! 3. Only [`KeepingChange::HandOff`] turns a kept copy into cache.
 
 use serde::{Deserialize, Serialize};
 

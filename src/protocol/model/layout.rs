@@ -1,7 +1,8 @@
-//! The layout: the settings of a network, and what each of its nodes offers.
+//! The layout: the network's settings, such as the replication factor, and the capacity that each node offers.
 //!
-//! 1. Of two settings, or two offers of one node, the greater one wins. So layouts merge to the same result in any order.
-//! 2. Of two settings that were made at the same time, the one with more copies is the greater.
+//! 1. The settings and each node's offer are last-writer-wins registers: the greater value wins, so layouts merge to
+//!    the same result in any order.
+//! 2. If two settings have the same serial number, the one with more copies wins.
 
 use std::collections::BTreeMap;
 use std::fmt;

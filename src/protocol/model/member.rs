@@ -1,9 +1,9 @@
-//! Members: what a node knows of another node.
+//! Members: what one node claims about another, and which claim takes precedence.
 //!
-//! Claims about a member are ordered as in SWIM (Das, Gupta, Motivala, DSN 2002, section 4.2): a greater incarnation
-//! overrides a smaller one; at the same incarnation dead overrides suspect, and suspect overrides alive. A member is
-//! left if it said so itself. It is forgotten if an operator said so, which is possible only for dead members and those
-//! that left.
+//! The order is that of SWIM (Das, Gupta, Motivala, DSN 2002, section 4.2): a higher incarnation number overrides a
+//! lower one, and at the same incarnation, dead overrides suspect and suspect overrides alive. There are two more
+//! states. A member has **left** if it announced its own shutdown. It is **forgotten** if an operator removed it, which
+//! requires that it is dead or has left.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
-//! Objects: blobs that have a key in a bucket.
+//! Objects: blobs that are addressed by bucket and key, as in S3.
 //!
-//! An object is a blob like any other, so gossip, conflicts and repair need no rule for it.
+//! An object is an ordinary blob, so gossip, conflict resolution and repair need no special rules for it.
 //!
-//! 1. Its GUID is made from owner, bucket and key ([`BlobId::of_key`]). One bit tells it from a random GUID.
-//! 2. A hash cannot be listed, so every payload under such a GUID names its bucket and key. A payload that names none or
-//!    others is malformed. So only a delete takes a key out of its bucket.
-//! 3. The settings of a bucket are its object with the empty key.
+//! 1. Its GUID is a hash of owner, bucket and key ([`BlobId::of_key`]). One bit distinguishes it from a random GUID.
+//! 2. Listings need the key itself, so every payload under such a GUID must carry the matching bucket and key, or it is
+//!    rejected. Only a delete can therefore remove a key from its bucket.
+//! 3. A bucket's settings are stored as the object with the empty key.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,7 +18,8 @@ use crate::model::version::Content;
 
 /// Longest key, in bytes, as in S3.
 pub const MAX_KEY: usize = 1024;
-/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::system_metadata`] may have as many.
+/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::system_metadata`] may have as
+/// many.
 pub const MAX_HEADERS: usize = 8 << 10;
 /// The headers that an object keeps, besides those that begin with [`USER_HEADERS`].
 pub const HEADERS: [&str; 5] = ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];

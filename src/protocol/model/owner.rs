@@ -1,8 +1,8 @@
 //! Owners: the people or organisations to whom the nodes and blobs of a closed network belong.
 //!
-//! The **founder** is the owner who made the network. The owners that it invites are **guests**.
+//! The **founder** is the owner who created the network. The owners that the founder invites are **guests**.
 //!
-//! A GUID that a node makes is a UUID of version 8 (RFC 9562 section 5.8) that names the node's owner:
+//! A GUID that a node generates is a version 8 UUID (RFC 9562 section 5.8) that contains the node's owner:
 //!
 //! ```text
 //! 67e55044-10b1-826f-9247-bb6800000000
@@ -11,8 +11,8 @@
 //!               the version
 //! ```
 //!
-//! The other 89 bits are random. They come first because people tell GUIDs apart by their beginnings. GUIDs of other
-//! versions are **common**: every owner may write them.
+//! The other 89 bits are random. They come first because people recognise GUIDs by their first digits. GUIDs of other
+//! UUID versions are **common**: every owner may write them.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,13 @@
-//! Records: the live versions of one blob, and the rule that picks the winner.
+//! Records: the live versions of one blob, and conflict resolution between them.
 //!
-//! 1. The versions of a record form an antichain: none dominates another.
-//! 2. Merging is associative, commutative and idempotent, so nodes agree in whatever order versions arrive. (A record
-//!    is a state-based CRDT: the maximal elements of a growing set under a partial order; Shapiro et al., INRIA
-//!    RR-7506, section 2.2.)
-//! 3. Merging never invents a version and never loses one that nothing dominates.
-//! 4. Among the versions of a record, which are concurrent, a conditional write wins over plain ones. After that the
-//!    greatest (stamp, origin) wins. So a write that had not seen a conditional one cannot undo it.
+//! A record is a multi-value register, a state-based CRDT (Shapiro et al., INRIA RR-7506). Concurrent writes are all
+//! kept as siblings, and readers see one deterministic winner. A delete is a version too, a tombstone.
+//!
+//! 1. No version in a record supersedes another one in it, according to their vector clocks.
+//! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order versions arrive.
+//! 3. Merging never invents a version, and never loses one that is not superseded.
+//! 4. Among concurrent versions, a conditional write beats a plain one, so a write that had not seen it cannot undo it.
+//!    Otherwise the tiebreak is last-writer-wins: the greatest (stamp, origin) is the winner.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};

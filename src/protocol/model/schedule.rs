@@ -1,7 +1,7 @@
-//! Keys that become due, in order of time.
+//! A timer queue: keys ordered by the time at which they become due.
 //!
-//! 1. Each key has at most one moment; setting a new one replaces it.
-//! 2. The next moment is found at once, and everything else in logarithmic time.
+//! 1. Each key has at most one due time. Setting a new time replaces the old one.
+//! 2. Every operation takes at most logarithmic time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

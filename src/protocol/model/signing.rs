@@ -1,7 +1,9 @@
 //! Ed25519 signatures (RFC 8032).
 //!
-//! 1. Signed bytes begin with a text that says what they are, so a signature for one purpose is of no use for another.
-//! 2. Verification is strict. Other ways to verify differ in some signatures, and nodes must not disagree.
+//! 1. Every signed message starts with a purpose string (domain separation), so a signature cannot be reused for
+//!    another purpose.
+//! 2. Verification is strict. More lenient verifiers disagree about some signatures, and all nodes must reach the same
+//!    result.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,27 +1,25 @@
-//! The sketch of a set of items: cells from which two nodes learn how their sets differ, at a cost that follows the
-//! difference.
+//! The sketch of a set: a rateless invertible Bloom lookup table (IBLT), from which two nodes compute their set
+//! difference at a cost proportional to that difference.
 //!
-//! A rateless invertible Bloom lookup table (Yang, Gilad, Alizadeh, "Practical Rateless Set Reconciliation", SIGCOMM
-//! 2024). An item belongs to cell `i` with probability 1 / (1 + i/2) (section 4.2, alpha = 0.5). So later cells hold
-//! fewer items, and an item is in about 2 ln n of the first n cells. Cells are sums, so the cells of A less those of B
-//! are the cells of the items that are in only one of them. A cell with a single item left in it reveals that item;
-//! taking the item out of its other cells reveals the next one. A prefix of about 1.35 cells for each difference is
-//! enough if there are many, and a longer prefix continues a shorter one.
+//! The construction is from Yang, Gilad, Alizadeh, "Practical Rateless Set Reconciliation" (SIGCOMM 2024). An item
+//! belongs to cell `i` with probability 1 / (1 + i/2) (section 4.2, alpha = 0.5), so it is in about 2 ln n of the first
+//! n cells. Cells are sums, so subtracting the cells of one set from those of another leaves only the items that
+//! differ. Decoding is by peeling: a cell with one remaining item reveals that item, and removing it from its other
+//! cells reveals more. Large differences need about 1.35 cells per item, and a prefix that is too short can be
+//! extended.
 //!
-//! This node keeps a fixed prefix of [`MAX_CELLS`], which takes 128 KiB whatever the size of the set. Adding or
-//! removing an item touches about 16 cells, and no pass over the set is ever needed.
+//! A node maintains the first [`MAX_CELLS`] cells incrementally. They take 128 KiB for a set of any size, and adding or
+//! removing an item updates about 16 of them.
 //!
-//! 1. A sketch depends on the set alone, not on the order in which items were added and removed.
-//! 2. If the cells are those of two sets, each at one instant, what [`Decoder`] calls complete is exactly the
-//!    difference, unless 64-bit checksums collide.
-//! 3. Whatever the cells are, decoding ends after as many items as there are cells, and needs memory in proportion to
-//!    them.
-//! 4. Integers only: every platform finds the same cells for an item.
+//! 1. A sketch depends only on the set, not on the order of insertions and removals.
+//! 2. If each side's cells come from one point in time, a complete result of [`Decoder`] is exactly the difference,
+//!    unless 64-bit checksums collide.
+//! 3. For any input, decoding yields at most as many items as there are cells, and uses memory proportional to them.
+//! 4. Only integer arithmetic is used, so every platform maps an item to the same cells.
 //!
-//! Checksum and places of an item come from one BLAKE3 hash of its 16 bytes, keyed by the cluster. The paper takes
-//! SipHash with a key that both sides share in secret. Our key is public to anyone who knows the cluster's name. BLAKE3
-//! is used because colliding items cannot be found more cheaply than by trying, and because the library is here
-//! already. Measured: the hash takes 100 ns of the 190 ns of an insert, so a million items take 0.2 s.
+//! An item's checksum and cells come from one BLAKE3 hash, keyed by the cluster name. The paper uses SipHash with a
+//! secret key. Our key is not secret, so we need a hash for which collisions can only be found by brute force.
+//! Measured: the hash takes 100 ns of the 190 ns of an insert, so a million items take 0.2 s.
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,12 @@
-//! Hybrid logical clock stamps.
+//! Stamps: the timestamps of a hybrid logical clock (HLC).
 //!
-//! Kulkarni, Demirbas, Madappa, Avva, Leone: "Logical Physical Clocks" (OPODIS 2014). A stamp is 48 bits of
-//! milliseconds and 16 bits of counter in one integer. The paper keeps the two parts apart and resets the counter. Here
-//! the integer is simply incremented: the counter overflows into the milliseconds, which keeps the order.
+//! See Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical Physical Clocks" (OPODIS 2014). A stamp is one integer with
+//! 48 bits of milliseconds and a 16-bit counter. The paper handles the two parts separately. Here the integer is simply
+//! incremented, and a counter overflow carries into the milliseconds, which preserves the order.
 //!
-//! 1. A stamp made after another was seen is greater than it, whatever the wall clocks say.
-//! 2. A stamp from far ahead ([`MAX_AHEAD`]) raises later stamps of its own blob only, never the node's clock: one
-//!    wrong clock must not move all clocks of the network.
+//! 1. A stamp created after another one was seen is greater than that one, regardless of clock skew.
+//! 2. A stamp more than [`MAX_AHEAD`] in the future affects only later stamps of the same blob, never the node's clock.
+//!    So one wrong clock cannot advance all clocks in the network.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,13 +1,14 @@
-//! The summary of a record set: exchanges compare it, and it shows where two sets differ.
+//! The summary of a record set, which anti-entropy compares to detect and locate differences.
 //!
-//! It has three views of one set, updated with each change: the root tells whether two sets differ; the [`Sketch`]
-//! reveals up to about 2800 differences; the roots of 256 partitions cut larger differences into small ones.
+//! It has three incrementally updated views of the set. The root hash shows whether two sets differ. The [`Sketch`]
+//! reveals up to about 2800 differences. The roots of 256 partitions split a larger difference into small ones, like
+//! one level of a Merkle tree.
 //!
-//! 1. After any sequence of inserts and removals the summary equals a fresh count of the set. Its sums do not depend on
-//!    the order, so a change needs no pass over the keys.
+//! 1. After any sequence of insertions and removals, the summary equals one computed from scratch. It consists of
+//!    order-independent sums, so an update never scans the set.
 //! 2. Equal roots mean equal sets, unless two 128-bit sums of keyed hashes collide.
 //!
-//! It takes 140 KiB of memory, whatever the size of the set, and 0.2 microseconds for each item added or removed.
+//! A summary takes 140 KiB for a set of any size, and an update takes 0.2 microseconds.
 
 use std::fmt;
 use std::str::FromStr;

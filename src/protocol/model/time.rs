@@ -1,4 +1,4 @@
-//! Time in the core: every input brings it, and the core never reads a clock.
+//! Monotonic and wall-clock time. The core never reads a clock: the current time is passed in with every input.
 
 use std::ops::Add;
 use std::time::Duration;

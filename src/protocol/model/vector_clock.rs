@@ -1,8 +1,8 @@
-//! Vector clocks, which say what a write had seen.
+//! Vector clocks (version vectors), which record the writes that a write had seen and so detect concurrent writes.
 //!
-//! Fidge (1988) and Mattern (1989), with one deviation: an entry is not a count of the node's writes but the [`Stamp`]
-//! of its last one. A counter can be reused after a crash or a restored backup; a stamp that must exceed everything in
-//! the record cannot.
+//! They follow Fidge (1988) and Mattern (1989), except that a node's entry is the [`Stamp`] of its last write instead
+//! of a counter. A counter could be reused after a crash or a restore from backup. A stamp cannot, because it must
+//! exceed every stamp in the record.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

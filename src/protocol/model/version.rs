@@ -1,4 +1,5 @@
-//! A version: one write of one blob. [`crate::model::record`] says which version wins a conflict.
+//! Versions: one write of one blob, either a payload or the tombstone of a delete. [`crate::model::record`] resolves
+//! conflicts between versions.
 
 use std::collections::BTreeMap;
 use std::fmt;

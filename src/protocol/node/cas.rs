@@ -1,4 +1,4 @@
-//! Conditional writes at a node.
+//! Connects [`Cas`], the state machine for conditional writes, to the rest of the node.
 
 use crate::cas::{Cas, Context, Effect};
 use crate::io::Outbox;

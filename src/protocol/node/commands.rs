@@ -1,4 +1,6 @@
-//! Commands of clients.
+//! Dispatches the commands of clients, and performs plain (unconditional) writes.
+//!
+//! A client receives the reply to a write only after the new version is durable on this node.
 
 use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteError, Written};
 use crate::model::admission::NotAdmitted;

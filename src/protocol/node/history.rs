@@ -1,11 +1,11 @@
-//! The message history at a node: turns the effects of its replica into calls and persists, and answers clients.
+//! Connects the message history to the rest of the node: turns the replica's effects into calls and persists, and
+//! answers clients.
 //!
-//! 1. All changes that one input causes are one persist.
-//! 2. A client that sends a message gets one answer: when the message is durable or, if the client waits for the
-//!    delivery, when it is delivered or the client's timeout passes. For an ordered message the client does not wait
-//!    until this node's disk has the delivery, if that disk has the batch as accepted. It then gets its answer as soon
-//!    as this node asks for the persist.
-//! 3. Messages that clients send while the node joins a history are accepted as soon as it has joined.
+//! 1. All changes to the history that one input causes are written in one persist.
+//! 2. A client that sends a message receives exactly one reply: when the message is durable or, if the client waits for
+//!    delivery, when the message is delivered or the timeout expires. If this node's disk already has an ordered
+//!    message's batch as accepted, the reply does not wait until the delivery is durable too.
+//! 3. Messages that clients send while the node is joining a history are held, and accepted once it has joined.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

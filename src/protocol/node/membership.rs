@@ -1,4 +1,7 @@
-//! Membership at a node.
+//! Connects the failure detector to the rest of the node.
+//!
+//! This file sends SWIM's direct and indirect probes, spreads suspicions and member lists, handles LAN heartbeats,
+//! joins and leaves the network, and gives up the node's key when another node turns out to have it too.
 
 use std::time::Duration;
 
@@ -64,8 +67,8 @@ impl<S: Store> Node<S> {
         for id in self.take_members(now, Informant::Node(from), members, out) {
             self.rumor_queues.tell_member(id, Some(from));
         }
-        // This node does not probe the suspects because of others' suspicions: if every node did, there would be a storm
-        // of probes.
+        // This node does not probe the suspects because of others' suspicions: if every node did, there would be a
+        // storm of probes.
         for suspicion in suspicions {
             // This node refutes every suspicion of its present run, because the suspecter needs that to trust it again.
             let is_mine = (suspicion.id, suspicion.incarnation) == (self.id(), self.membership.me().incarnation);

@@ -1,4 +1,7 @@
-//! Requests of peers, and peers' answers to this node's calls.
+//! Dispatches the requests of peers, and the answers to this node's calls.
+//!
+//! Every message is validated before it changes any state: protocol version, cluster name, size limits and, in a closed
+//! network, the sender's membership.
 
 use crate::io::{CallError, Event, Misbehaviour, Outbox, Output, Refusal};
 use crate::membership::allowance;

@@ -1,4 +1,7 @@
-//! Placement at a node.
+//! Connects [`Placement`], payload transfers and acks to the rest of the node.
+//!
+//! This file starts the transfers that are due and handles their results, sends and counts acks, and asks peers which
+//! of them hold a payload.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

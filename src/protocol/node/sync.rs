@@ -1,4 +1,14 @@
-//! Sync at a node.
+//! Connects anti-entropy to the rest of the node: exchanges, set reconciliation, snapshots, rumors and
+//! read-after-write.
+//!
+//! About once a second the node starts an **exchange** with a random peer, in which the two compare digests of their
+//! state. If the records differ, a reconciliation or a snapshot follows. Received records are merged by
+//! [`Node::merge_records`].
+//!
+//! For read-after-write consistency, a node pushes a new record to the members and waits for their answers:
+//!
+//! 1. Reads and listings use the store, so a member answers only when its store covers every version that was pushed.
+//! 2. A node waits only for members that it trusts. Otherwise a guest could slow down all its writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -198,7 +208,8 @@ impl<S: Store> Node<S> {
 
     /// Makes the calls of the reconciliation under way that can be made now.
     pub(super) fn reconcile(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        // While the disk is behind, or a guest has cost much, this node would drop most records. It asks for them later.
+        // While the disk is behind, or a guest has cost much, this node would drop most records. It asks for them
+        // later.
         let keeps_up =
             !self.records.store().is_behind() && self.reconciliation.peer().is_none_or(|peer| self.debt(now, peer) < allowance::PAUSED);
         while keeps_up && self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_CALLS_AT_ONCE * MAX_RECORDS {

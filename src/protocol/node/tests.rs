@@ -1,4 +1,4 @@
-//! Tests of a whole node.
+//! Tests that drive a whole node.
 
 mod duplicates;
 mod heartbeats;

@@ -1,4 +1,19 @@
-//! Trust at a node.
+//! Trust in a closed network: admission, expulsion, ownership of blobs, and grants. In an open network every node is a
+//! member and nothing is signed.
+//!
+//! Ownership:
+//!
+//! 1. A version is valid if it is signed by a node of the GUID's owner or of the founder. For a common GUID, any
+//!    member's signature is enough.
+//! 2. A node verifies this only for versions that come from an untrusted node, so a network with one owner verifies
+//!    nothing.
+//! 3. The check ignores whether the writer was expelled later. Otherwise, nodes that received a version before the
+//!    expulsion would never converge with the others.
+//!
+//! Grants:
+//!
+//! 1. A node exchanges its ledger of grants only with nodes of the same owner.
+//! 2. New grants and revocations are pushed to all those nodes immediately. Anti-entropy repairs any other difference.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,7 +95,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether an answer may come from this network: it names a member as its sender, or has a valid claim of its sender.
+    /// Whether an answer may come from this network: it names a member as its sender, or has a valid claim of its
+    /// sender.
     pub(super) fn is_from_inside(&self, answer: &Envelope<Answer>) -> bool {
         match (self.membership.member(answer.sender), &answer.body) {
             _ if self.credentials.is_none() => true,
@@ -310,8 +326,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// The keys that may have signed the token of a grant. A replaced key counts only for grants in the ledger, where an
-    /// administrator sees them and can revoke them.
+    /// The keys that may have signed the token of a grant. A replaced key counts only for grants in the ledger, where
+    /// an administrator sees them and can revoke them.
     pub fn token_keys(&self, grant: &Grant) -> Result<Vec<PublicKey>, Invalid> {
         let mut keys = self.issuer_keys(grant.issuer)?;
         let is_listed = self.ledger.entry(grant.id).is_some_and(|entry| entry.grant == *grant);

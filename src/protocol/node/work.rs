@@ -1,4 +1,6 @@
-//! The work that has become due. It is done after every input, so that nothing waits for a tick without need.
+//! The background work of a node, in a fixed order, and the function through which it calls peers.
+//!
+//! The work runs after every input, so nothing waits for the next tick unnecessarily.
 
 use crate::io::{CallError, Outbox, Output};
 use crate::model::calls::{OwnCall, Target};

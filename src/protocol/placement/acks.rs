@@ -1,14 +1,14 @@
-//! Acks: on how many nodes is a version durable?
+//! Acks (write acknowledgements): on how many nodes is a version durable?
 //!
-//! There are two halves. The asking half ([`Copies`]) counts the acks for writes whose client wants more than one
-//! copy, and asks further peers while acks are missing. The answering half ([`Owed`]) remembers which peer wants a
-//! ack for which version, until record and payload are both on disk here.
+//! On the writing node, [`Copies`] counts the acks for writes whose client asked for more than one copy, and asks more
+//! peers while acks are missing. On the other nodes, [`Owed`] remembers which peer wants an ack for which version,
+//! until both record and payload are on disk.
 //!
-//! 1. An ack is sent only if the persisted record has the version and its payload is held durably. If the version
-//!    was overwritten, the same must hold for its successor. Otherwise writes of a hot key would never get acks.
-//! 2. A node counts once, however often it answers. All nodes of a guest count once together.
-//! 3. Both tables are bounded. Beyond the bound, the asking half refuses a write, and the answering half drops the
-//!    request; the asking node then turns to other peers.
+//! 1. A node sends an ack only when the persisted record has the version, or one that supersedes it, and that version's
+//!    payload is durable.
+//! 2. A node counts once, however often it answers. All nodes of one guest together count once.
+//! 3. Both tables are bounded. When [`Copies`] is full, the write is refused. When [`Owed`] is full, the request is
+//!    dropped and the writing node asks other peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,13 +1,14 @@
-//! Handoff: the only way in which a kept copy becomes cache.
+//! Handoff: the only way for a node to stop keeping a copy. The copy then becomes cache and may be evicted.
 //!
-//! 1. The node marks the copy. Until the mark ends, it tells every node that wants to leave "not here".
-//! 2. It asks the keepers, and sends the [`Names`] of the payload. A keeper says "here" if it has read its copy and found
-//!    it whole, and the copy is kept, unmarked, and has the same names on its disk.
-//! 3. If enough keepers have said "here" to this very question within [`VALID`], one commit makes the copy cache, unless
-//!    its names have changed. The mark ends after that commit, or when the node gives up.
+//! 1. The node marks its copy. While the mark lasts, it confirms that copy to no other node that is handing off.
+//! 2. It asks the keepers to confirm their copies, and sends the payload's [`Names`]. A keeper confirms only if it has
+//!    read and verified its copy, and the copy is kept, unmarked, and referenced by the same records.
+//! 3. If enough keepers confirm this request within [`VALID`], one commit turns the copy into cache, unless the records
+//!    that reference it have changed. The mark ends after that commit, or when the node gives up.
 //!
-//! Enough is the setting of the network, however few nodes this one sees. Of all nodes that let go, take the one that
-//! marked last: the nodes that it counted were unmarked after that, so they still have their copies.
+//! "Enough" is the network's replication factor, no matter how few nodes this node can reach. Concurrent handoffs are
+//! safe: consider the node that marked its copy last. The keepers that it counted were unmarked after that moment, so
+//! they still have their copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

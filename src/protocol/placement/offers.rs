@@ -1,9 +1,13 @@
-//! How the layout changes, and how it reaches the other nodes.
+//! Maintains and gossips the layout: the network's settings, and the capacity that each node offers.
 //!
-//! 1. The node that founds the message history gives a new network its settings.
-//! 2. Only the founder's nodes change the settings, and a node takes them only from a node that it trusts.
-//! 3. A node takes an offer from a node that speaks for the offer's owner. It never takes its own from another.
-//! 4. A node sends its own changes to a few peers at once. Exchanges find every other difference.
+//! A periodic capacity check updates this node's offer, and marks nodes that have been down for too long so that repair
+//! replaces their copies.
+//!
+//! 1. The node that creates the message history gives a new network its settings.
+//! 2. Only the founder's nodes change the settings, and a node accepts settings only from a node that it trusts.
+//! 3. A node accepts an offer only from a peer that is trusted about the offer's owner. It never accepts its own offer
+//!    from a peer.
+//! 4. A node pushes its own changes to a few peers immediately. Anti-entropy repairs any other difference.
 
 use std::time::Duration;
 

@@ -1,20 +1,20 @@
-//! The parts of a large payload: which bytes are here, which are on their way from which holder, and what to ask a
-//! holder for next.
+//! Splits the download of a large payload into parts: which bytes have arrived, which are in flight from which holder,
+//! and what to request next.
 //!
-//! There is one [`Parts`] for each payload that arrives, shared by all its transfers. The shell keeps it beside the
-//! bytes, because only the shell knows them. The code is here, without files and sockets, so that the node and the
-//! simulator divide the work by the same rules.
+//! All transfers of one payload share one [`Parts`]. The shell owns it, because only the shell sees the bytes. The code
+//! lives in the core so that the real node and the simulator divide the work by the same rules.
 //!
-//! 1. No byte is asked of two transfers at once, and none that is here is asked for again.
-//! 2. The lowest bytes come first, for readers that follow; bytes that a reader waits for come before all others.
-//! 3. What a transfer leaves undone is handed out again, without what it brought.
-//! 4. As long as other bytes are left to ask for, running transfers keep their parts. After that, a part that has
-//!    [stalled](STALL) is taken over, and of one that would take [long](SLOW) the holder keeps the lower half. So no
-//!    reader waits for the slowest holder, and no byte comes twice but those on the wire.
-//! 5. Only whole groups count, each as soon as it is verified.
+//! 1. No byte is requested by two transfers at once, and no byte that has arrived is requested again.
+//! 2. Bytes that a reader is waiting for come first. After them the lowest offsets come first, which suits streaming
+//!    readers.
+//! 3. When a transfer ends early, the rest of its part is assigned again.
+//! 4. Running transfers keep their parts while unassigned bytes remain. After that, a [stalled](STALL) part is
+//!    reassigned and a [slow](SLOW) one is split in half (work stealing). So no reader waits for the slowest holder,
+//!    and only bytes already in flight can arrive twice.
+//! 5. Only complete groups count, each as soon as it is verified.
 //!
-//! BitTorrent hands out rare pieces first ("Incentives Build Robustness in BitTorrent", section 2.4.2), which serves
-//! swarms of unfinished holders. Here a holder has everything, and readers want the beginning.
+//! BitTorrent requests the rarest pieces first ("Incentives Build Robustness in BitTorrent", section 2.4.2), which
+//! helps when peers have partial files. Here a holder has the whole payload, and readers want its beginning.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

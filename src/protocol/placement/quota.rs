@@ -1,8 +1,8 @@
-//! Contribution: a guest publishes at most what its nodes give, copies counted.
+//! Storage quotas: a guest may store as many bytes as its own nodes contribute, counting all copies.
 //!
-//! 1. A guest's node refuses an upload with which the guest would be **overdrawn**.
-//! 2. While a guest is overdrawn, the nodes of other owners begin to keep none of its payloads.
-//! 3. A payload that a trusted node keeps already is exempt. So repairs and drains go on, and no blob loses a copy.
+//! 1. A guest's node refuses an upload that would exceed the quota. A guest above its quota is **overdrawn**.
+//! 2. While a guest is overdrawn, the nodes of other owners accept no new payloads of that guest.
+//! 3. A payload that a trusted node already keeps is exempt, so repairs and drains continue and no blob loses a copy.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
-//! Repair rounds: a node compares what it keeps with what it should keep.
+//! Repair (re-replication and rebalancing): a node compares the payloads that it keeps with those that it should keep.
 //!
-//! A repair round takes payloads from the repair queue, and holds a replica count of those that concern this node. Then the node fetches
-//! what it has to keep, and begins to hand off what its keepers have. Uploads, repairs and drains all go this way.
+//! A repair round takes payloads from the repair queue and counts the replicas of those that concern this node. The
+//! node then fetches the payloads that it should keep, and starts a handoff for those that their keepers already have.
+//! Uploads, node failures and drains are all handled this way.
 //!
-//! Fetches take turns by the repair rate, unless no trusted node keeps the payload.
+//! Fetches are throttled to the repair rate, unless no trusted node has a copy of the payload.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

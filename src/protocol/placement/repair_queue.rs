@@ -1,8 +1,8 @@
 //! The repair queue: the payloads that a node has to check, and when.
 //!
-//! 1. A payload stays on it until a repair round finds nothing to do. The pause between its repair rounds grows.
-//! 2. After a change of the layout, a sweep goes through all payloads, a page at a time.
-//! 3. It lists at most [`MAX_LISTED`] payloads. A later sweep finds those that did not fit.
+//! 1. A payload stays in the queue until a repair round finds nothing to do for it. Retries use exponential backoff.
+//! 2. After the layout changes, a sweep goes through all payloads, one page at a time.
+//! 3. The queue holds at most [`MAX_LISTED`] payloads. A later sweep finds those that did not fit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

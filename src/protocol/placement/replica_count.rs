@@ -1,7 +1,7 @@
-//! A replica count: which nodes keep these payloads?
+//! Replica counts: asks peers which of a set of payloads they keep.
 //!
-//! A replica count reads only rows, and its result may be out of date at once. It guides repair rounds and informs people. No node
-//! hands off a copy because of a replica count alone.
+//! Peers answer from their index without reading the bytes, and the result can be stale immediately. It guides repair
+//! and informs users. A node never drops a copy because of a replica count alone: that requires a handoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ use crate::wire::{Keeps, MAX_COUNTED, Request};
 
 /// How many members are asked besides the likely holders: for a client, and in a search.
 const MAX_ASKED: usize = 32;
-/// A node searches for a payload that it still lacks after so many repair rounds. Its only holder may be an unlikely one.
+/// A node searches for a payload that it still lacks after so many repair rounds. Its only holder may be an unlikely
+/// one.
 const SEARCH_AFTER: u32 = 2;
 
 #[derive(Debug, Default)]

@@ -1,10 +1,11 @@
-//! The second copy: a client waits until a version is durable on one more node, if there is a node for it.
+//! Synchronous replication: a client waits until a version is durable on a second node, if any node can store it.
 //!
-//! 1. A peer is **eligible** if it is alive or suspect, this node trusts it, and it has not said that it is draining or
-//!    has no room for the payload. If the network keeps one copy of each payload, no peer is eligible.
-//! 2. The wait succeeds with the ack of a trusted peer, or as soon as no peer is eligible. So a suspect peer keeps
-//!    the client waiting until it answers or is declared dead, and a guest can neither delay nor fake a second copy.
-//! 3. Otherwise the wait fails: at its timeout, when the node stops, or when too many clients wait. The version stays.
+//! 1. A peer is **eligible** if it is alive or suspect, this node trusts it, and it has not announced that it is
+//!    draining or has no room for the payload. With a replication factor of one, no peer is eligible.
+//! 2. The wait succeeds with an ack from a trusted peer, or as soon as no peer is eligible. So a suspect peer keeps the
+//!    client waiting until it answers or is declared dead, and a guest can neither delay nor fake a second copy.
+//! 3. The wait fails when it times out, when the node stops, or when too many clients are waiting. The version is not
+//!    rolled back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

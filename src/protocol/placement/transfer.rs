@@ -1,29 +1,28 @@
-//! Transfers: which payload to fetch from which node.
+//! The transfer scheduler: decides which payload to fetch from which peer, and when.
 //!
-//! Rumors carry records, never payloads. A node that learns of a version whose bytes it lacks wants them, once.
+//! Rumors carry records, never payloads. When a node learns of a version whose bytes it lacks, it queues a **want**.
 //!
-//! 1. A payload is fetched by at most one transfer at a time; one of [`PARALLEL_FROM`] bytes and more by up to
-//!    [`MAX_HOLDERS`], each from another holder. The shell divides its bytes between them, so that no byte is asked for
-//!    twice ([`crate::placement::parts`]). The first transfer that reports the payload here ends the want. If a holder fails, the
-//!    other transfers go on.
-//! 2. Transfers are limited by their bytes in flight, per peer and in total, so that distance does not limit them to
-//!    one payload per round trip. Each [`Lane`] has its own limits, so long transfers do not delay short ones. A want
-//!    whose holders are all busy waits for the end of a transfer, not for a time. A further holder is sought
-//!    [`WIDENING`] after the one before, behind every want that is due by then.
-//! 3. A want ends when the bytes are here, or when no record names them any more. Otherwise it is tried for ever. Each
-//!    time every candidate has failed, it pauses, longer than before; the pause ends early if a candidate that was away
-//!    is back. At most [`MAX_WANTS`] are held in memory. The store's list of missing payloads refills them as soon as
-//!    few of them are [at hand](Transfers::is_short). Wants that pause make way for others, so that payloads whose
-//!    holders are away do not keep others from being fetched.
-//! 4. Small payloads go in batches: one call, many hashes. A stranger is asked for every payload that has no likelier
-//!    holder left.
-//! 5. If a client waits, its payload comes first, and strangers are asked when the nodes that surely have it are busy.
-//! 6. Records may disagree on the size of a payload; then one of them lies. Each claim is tried in turn.
-//! 7. A large payload that only a repair wants is **throttled**: it comes at the repair rate. At most
-//!    [`MAX_THROTTLED`] such transfers run at once, each from another peer, and one payload does not get them all. If a
-//!    reader or an upload wants the payload too, its transfers are hurried.
-//! 8. A repair keeps the turn that it was planned for. It makes way only if other wants fill the quarter of the
-//!    table that repairs leave free.
+//! 1. A payload is fetched by one transfer at a time. A payload of [`PARALLEL_FROM`] bytes or more is fetched from up
+//!    to [`MAX_HOLDERS`] holders in parallel, and the shell divides the bytes between them
+//!    ([`crate::placement::parts`]). The first transfer that reports the payload complete ends the want. If one holder
+//!    fails, the other transfers continue.
+//! 2. Flow control limits the bytes in flight, per peer and in total, so that throughput is not bound to one payload
+//!    per round trip. Each [`Lane`] has its own limits, so long transfers do not delay short ones. A want whose holders
+//!    are all busy waits for a transfer to end. An additional holder is sought [`WIDENING`] after the previous one,
+//!    once all wants that are due have been served.
+//! 3. A want ends when the bytes have arrived or no record references them. Until then it is retried, with a backoff
+//!    that ends early when an absent holder returns. At most [`MAX_WANTS`] are in memory, and the queue is refilled
+//!    from the store when it [runs low](Transfers::is_short). Wants in backoff are evicted first, so unavailable
+//!    payloads do not block others.
+//! 4. Small payloads are batched into one call. A peer that is not known to hold anything is asked for every payload
+//!    that has no likelier holder left.
+//! 5. A payload for which a client waits has priority, and other peers are tried when its known holders are busy.
+//! 6. If records disagree about a payload's size, one of them is false. Each size is tried in turn.
+//! 7. A large payload that only repair needs is **throttled** to the repair rate. At most [`MAX_THROTTLED`] such
+//!    transfers run at once, each from a different peer, and never all for one payload. The throttle is lifted if a
+//!    reader or an upload needs the payload too.
+//! 8. A repair keeps its scheduled start time. Repairs leave a quarter of the queue free, and are evicted only when
+//!    other wants have filled that quarter.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;
@@ -280,8 +279,8 @@ impl Transfers {
         taken
     }
 
-    /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if it is wanted already,
-    /// or if there is no room.
+    /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if it is wanted
+    /// already, or if there is no room.
     pub(crate) fn want_as_repair(&mut self, missing: Missing, candidates: &[NodeId], rate: NonZeroU64, at: Instant) -> bool {
         let hash = missing.hash;
         let taken = self.count() < MAX_WANTS_FOR_REPAIR && !self.wants(hash) && self.want(missing, candidates, None, at);

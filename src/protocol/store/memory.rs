@@ -1,4 +1,4 @@
-//! A store in memory, to run a core without a disk.
+//! An in-memory store, for tests that run a core without a disk.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,6 @@
-//! Merging records.
+//! Merges the records that peers send into local ones, within the size limits of a record.
+//!
+//! [`crate::model::record`] defines the merge itself and the winner of a conflict.
 
 use crate::model::error::StoreError;
 use crate::model::item::RecordKey;

@@ -1,33 +1,29 @@
-//! Reconciliation: two nodes whose roots differ find out where, at a cost that follows the difference, and give each
-//! other what is missing.
+//! Set reconciliation, the repair step of anti-entropy: two nodes find the records in which they differ and exchange
+//! them, at a cost proportional to the difference.
 //!
-//! The answer to an exchange carries the peer's root and the first cells of its sketch ([`crate::model::sketch`]). Then the
-//! initiator asks for more, step by step. It takes each step only if the one before was not enough:
+//! The answer to an exchange carries the peer's root hash and the first cells of its IBLT ([`crate::model::sketch`]).
+//! If these do not decode, the initiator requests the following, each only if the previous step was not enough:
 //!
-//! 1. more cells of the same sketch; the counts in the first cells tell how large the difference is, and so how many it
-//!    needs;
-//! 2. the roots of the 256 partitions, and sketches of those that differ, made at that moment;
-//! 3. the items themselves of a partition for which a sketch is not enough.
+//! 1. more cells of the same sketch, as many as the first cells suggest;
+//! 2. the roots of the 256 partitions, and fresh sketches of the partitions that differ;
+//! 3. the full item list of a partition whose sketch does not decode.
 //!
-//! A node that lacks most of a peer's records takes a snapshot first ([`crate::sync::snapshot`]).
+//! The initiator then requests and sends records in pages, with several calls in flight. If the merged record differs
+//! from the one received, it is sent back. So a blob that changed on both sides travels once in each direction, and any
+//! other travels once. A node that lacks most of a peer's records copies a [snapshot](crate::sync::snapshot) first.
 //!
-//! Then it asks for records and gives records, in pages, several calls at a time. If the record that came differs from
-//! the record here after merging, the merged one is given back. So a blob that changed on both sides travels once each
-//! way, and one that changed on one side travels once.
+//! Invariants:
 //!
-//! What must hold:
-//!
-//! 1. A node runs at most one reconciliation as initiator, with at most [`MAX_CALLS_AT_ONCE`] calls under way,
-//!    [`MAX_CALLS`] in all, and [`MAX_FOUND`] records found.
-//! 2. Cells are subtracted only from cells of one instant each: the peer's are kept under the number of its answer, and
-//!    this node's are as they were when that answer came. A decoding that ends in a contradiction is counted, so where
-//!    differences are small the counter reveals a node that breaks this rule.
-//! 3. A sketch is only a reason to ask and to give. Records are merged, never replaced, so a wrong decoding costs a
-//!    retry and nothing else.
-//! 4. Every step but the last may fail to decode. The last cannot, so two nodes that keep talking become equal.
-//! 5. If a reconciliation has found everything and waits long for a few last records, it gives way to one with another
-//!    peer. Otherwise one lost message would hold these records up for the timeout of a large call, while another peer
-//!    could give them at once. Records that come late are merged all the same.
+//! 1. A node initiates at most one reconciliation at a time, with at most [`MAX_CALLS_AT_ONCE`] calls in flight,
+//!    [`MAX_CALLS`] calls in total, and [`MAX_FOUND`] records found.
+//! 2. Each side's cells come from a single point in time: the peer keeps a numbered copy of its sketch, and this node
+//!    copies its own when the answer arrives. Contradictory decodings are counted, which exposes a node that breaks
+//!    this rule.
+//! 3. A sketch only decides which records are exchanged. Records are merged, never replaced, so a wrong decoding costs
+//!    only a retry.
+//! 4. The last step cannot fail to decode, so two nodes that stay connected converge.
+//! 5. A reconciliation that waits long for its last few records yields to one with another peer. Otherwise one lost
+//!    message would delay those records for a whole timeout. Records that arrive late are still merged.
 
 mod finding;
 mod serving;

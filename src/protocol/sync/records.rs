@@ -1,11 +1,11 @@
-//! The records as the core sees them: the committed ones, overlaid with the changes that it has asked to persist.
+//! The record set as the core sees it: the committed records, plus an overlay of changes that are not durable yet.
 //!
-//! 1. A read sees every change that was made here, persisted or not.
-//! 2. The summary is that of the overlaid set after every change.
-//! 3. A record with an unpersisted version of this node's own does not leave this node.
+//! 1. A read sees every change made on this node, durable or not.
+//! 2. The summary always describes the set including the overlay.
+//! 3. A record that contains a version of this node's own is not sent to peers until that version is durable.
 //!
-//! The overlay holds at most [`MAX_PENDING`] records. Beyond that, this node refuses clients' writes as busy and leaves
-//! peers' records for the next exchange.
+//! The overlay holds at most [`MAX_PENDING`] records. When it is full the node applies backpressure: it refuses
+//! clients' writes as busy, and leaves peers' records for a later exchange.
 
 use std::collections::BTreeMap;
 
@@ -177,8 +177,8 @@ impl<S: Store> Records<S> {
         Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
-    /// Replaces the record `before` of `key` as part of the persist `persist_id`. `own`: the record holds a new version of
-    /// this node's own. Returns the hash of `after`.
+    /// Replaces the record `before` of `key` as part of the persist `persist_id`. `own`: the record holds a new version
+    /// of this node's own. Returns the hash of `after`.
     pub fn put(&mut self, key: RecordKey, before: &Record, after: Record, persist_id: PersistId, own: bool) -> StateHash {
         if before.winner().is_some() {
             self.summary.remove(Item { key: key.hash, state: self.hasher.state(before) });
@@ -190,7 +190,8 @@ impl<S: Store> Records<S> {
         state
     }
 
-    /// The persist `persist_id` is on disk: its keys are read from the store again, unless a later persist carries them too.
+    /// The persist `persist_id` is on disk: its keys are read from the store again, unless a later persist carries them
+    /// too.
     pub fn on_persisted(&mut self, persist_id: PersistId, keys: &[RecordKey]) {
         for key in keys {
             if self.pending.get(key).is_some_and(|pending| pending.persist_id == persist_id) {

@@ -1,18 +1,18 @@
-//! Spread: fresh records and news about members are pushed at once to a few random peers.
+//! Rumor mongering (push gossip): new records and membership changes are pushed immediately to a few random peers.
 //!
-//! Rumor mongering, infect and die (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", PODC
-//! 1987, section 1.4): a node that learns something new from a rumor pushes it once to [`FAN_OUT`] others. The exchange
-//! repairs what rumors lose.
+//! This is the "infect and die" variant (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", PODC
+//! 1987, section 1.4): a node that learns something new from a rumor pushes it once to [`FAN_OUT`] other nodes.
+//! Anti-entropy repairs what rumors miss.
 //!
-//! 1. At most one rumor call to a peer is under way. What becomes fresh meanwhile goes out with the next one, so a
-//!    flood of writes costs calls per batch, not per write.
-//! 2. A queue holds at most [`MAX_QUEUED`] records, and as many claims and suspicions. The exchange brings the rest.
-//! 3. A call carries the claim about a member that is held when the call is made, so a queue never sends an outdated
-//!    one.
-//! 4. After a quiet time, news about members goes out at once. Otherwise it is gathered and goes to [`FAN_OUT`] peers
-//!    each [`NEWS_INTERVAL`], however much there is. So a thousand nodes that start together do not make a call for
-//!    each claim about each other.
-//! 5. The cost of a turn depends on what there is to send, not on how many peers have a queue.
+//! 1. At most one rumor call to a peer is in flight. Later changes are batched into the next call, so a burst of writes
+//!    costs one call per batch, not one per write.
+//! 2. A peer's queue holds at most [`MAX_QUEUED`] records, and as many member claims and suspicions. Anti-entropy
+//!    delivers the rest.
+//! 3. A member's claim is looked up when the call is made, so a queue never sends a stale one.
+//! 4. After a quiet period, a membership change is sent immediately. Otherwise changes are collected and sent to
+//!    [`FAN_OUT`] peers every [`NEWS_INTERVAL`]. So a thousand nodes that start together do not make a call for every
+//!    claim.
+//! 5. The cost of sending depends on how much there is to send, not on how many peers have a queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

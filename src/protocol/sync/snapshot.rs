@@ -1,17 +1,18 @@
-//! Snapshot: a newcomer takes the records of other nodes in pages, from several of them at once.
+//! Snapshots (initial sync): a new node copies records in bulk, from several peers in parallel.
 //!
-//! If a node has less than half of a peer's records, finding out which ones are missing costs more than taking all of
-//! them. This holds for each partition by itself, so a node that lacks very many records looks for partitions of which
-//! it has less than half. They are cut into stretches, and each free peer is asked for the next one.
+//! If a node has less than half of a peer's records, copying all of them is cheaper than finding the missing ones. The
+//! same holds for each partition, so a node that is far behind selects the partitions of which it has less than half.
+//! It divides them into key ranges, called stretches, and assigns the next stretch to each idle peer.
 //!
-//! 1. The stretches still to take and those under way are disjoint, so no two peers are asked for the same record.
-//! 2. At most [`MAX_SOURCES`] peers are asked, each for one page at a time.
-//! 3. A stretch whose page does not come is given back, from where its last page ended: nothing of it is skipped.
-//! 4. A partition of which at least half is here is not taken. Nothing but the records is saved, so after a crash a node
-//!    compares partitions again, and takes those that it still lacks.
-//! 5. Room for the records of a page is reserved before the page is asked for, so none is dropped when it comes.
-//! 6. A snapshot ends when it is complete, after [`MAX_PAGES`], or when less than [`LEAST_GAIN`] came in [`MAX_STALL`].
-//!    The ordinary reconciliation that follows finds what the snapshot left, and also gives what only the newcomer has.
+//! 1. Stretches are disjoint, so no two peers are asked for the same record.
+//! 2. At most [`MAX_SOURCES`] peers are used, each for one page at a time.
+//! 3. If a page does not arrive, the rest of its stretch is queued again. Nothing is skipped.
+//! 4. Progress is not saved separately. After a crash the node compares partitions again, and skips those of which it
+//!    has at least half.
+//! 5. Space in the overlay is reserved before a page is requested, so no record is dropped on arrival.
+//! 6. A snapshot ends when it is complete, after [`MAX_PAGES`], or when fewer than [`LEAST_GAIN`] records arrived
+//!    within [`MAX_STALL`]. A normal reconciliation follows. It fetches the remainder and sends the records that only
+//!    the new node has.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

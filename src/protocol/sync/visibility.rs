@@ -1,7 +1,8 @@
-//! Read after write: which clients wait for which members to serve a record (proposal 0030).
+//! Read-after-write consistency: tracks which clients wait for which members to serve a record (proposal 0030).
 //!
-//! 1. At most one call to a member is under way. The next one carries the records of all clients that came meanwhile.
-//! 2. A client waits for [`VISIBILITY_TIMEOUT`] at most, and not at all for a member whose call has failed.
+//! 1. At most one call to a member is in flight. The next call carries the records of all clients that arrived
+//!    meanwhile.
+//! 2. A client waits for at most [`VISIBILITY_TIMEOUT`], and does not wait for a member whose call has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! The version that a write creates.
+//! Creates the version for a client's write, delete or restore.
+//!
+//! The new version supersedes every version in the record: its vector clock covers theirs, and its hybrid logical clock
+//! stamp is greater. A delete creates a tombstone.
 
 use crate::io::{Write, WriteError};
 use crate::model::condition::Change;

@@ -1,5 +1,5 @@
-//! How one core judges its peers, which the test plays: which nodes it asks if one does not answer, and what it tells
-//! to which node, and when.
+//! Tests the failure detector of one core against scripted peers: whom it asks when a member does not answer, and what
+//! it gossips when.
 
 use std::collections::{BTreeMap, BTreeSet};
 

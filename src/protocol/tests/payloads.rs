@@ -1,4 +1,4 @@
-//! Which payloads one core asks others for when its records name more than it wants at a time.
+//! Tests which payloads a core fetches when more are missing than fit in its transfer queue.
 
 use std::collections::BTreeSet;
 

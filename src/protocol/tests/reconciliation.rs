@@ -1,7 +1,7 @@
-//! What reconciliation costs: two cores over maps, every message written as JSON and counted with its HTTP heads.
+//! Measures the traffic of set reconciliation between two in-memory cores, counting the JSON and the HTTP headers of
+//! every message.
 //!
-//! In a release build the sets have a million records, as the goals say; in a debug build 50,000, with the same
-//! differences.
+//! The sets have a million records in a release build and 50,000 in a debug build, with the same differences.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
-//! The calls between nodes, as a table. It defines what each call asks and answers, its path, and its timeout.
+//! The table of RPCs between nodes: the request, answer, path and timeout of each.
 //!
-//! A new call needs a row in the table, the types of what it carries with their [`Rules`], and the code for it in the
-//! core.
+//! To add a call, add a row to the table, define its message types with their validation [`Rules`], and handle it in
+//! the node.
 
 use std::time::Duration;
 

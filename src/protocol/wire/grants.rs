@@ -1,4 +1,4 @@
-//! The message by which two nodes of one owner merge their ledgers.
+//! The message with which two nodes of one owner merge their ledgers of grants.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The heartbeat datagram.
+//! The heartbeat datagram that nodes send on the local network, and its parser.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Messages about the members of the network.
+//! Membership messages: member lists, probes, and registration with a bootstrap node.
 
 use std::collections::BTreeSet;
 

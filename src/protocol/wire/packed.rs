@@ -1,4 +1,4 @@
-//! Lists of values of one length, as base64 in JSON: a third more than their bytes.
+//! Encodes a list of fixed-size values as one base64 string, which is a third larger than the raw bytes.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;

@@ -1,4 +1,4 @@
-//! Messages about payloads: which node holds which, and the questions that are answered with their bytes.
+//! Messages about payloads: acks, queries for holders, and requests for the bytes.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Messages about which node keeps which payload.
+//! Placement messages: replica counts, handoffs and the layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 

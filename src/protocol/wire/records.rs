@@ -1,4 +1,4 @@
-//! Messages by which two nodes compare their record sets and give each other what is missing.
+//! Anti-entropy messages: the digest that starts an exchange, and the steps of set reconciliation.
 
 use serde::{Deserialize, Serialize};
 

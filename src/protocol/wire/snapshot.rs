@@ -1,4 +1,4 @@
-//! Messages by which a newcomer takes the records of others.
+//! The messages with which a new node copies a snapshot of a peer's records.
 
 use serde::{Deserialize, Serialize};
 

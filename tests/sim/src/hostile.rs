@@ -1,10 +1,11 @@
 //! Hostile messages: whatever strangers send, no node ends, hangs, or breaks its own assertions.
 //!
-//! In a generation, a few nodes talk to each other while a liar changes their messages ([`lies`]), and also the receivers and
-//! senders ([`arena`]). The test does not check what the nodes believe in the end, because a liar that speaks in the
+//! In a generation, a few nodes talk to each other while a liar changes their messages (`lies`), and also the receivers
+//! and senders (`arena`). The test does not check what the nodes believe in the end, because a liar that speaks in the
 //! name of others can deceive them. A world with hostile hosts checks that.
 //!
-//! The same seed gives the same generation. Only the processor time of an input is measured, with the clock of the thread.
+//! The same seed gives the same generation. Only the processor time of an input is measured, with the clock of the
+//! thread.
 
 mod arena;
 mod lies;
@@ -57,7 +58,8 @@ impl Survived {
     }
 }
 
-/// Runs one generation, and runs it again if an input took long. The input takes as long again, unless the machine was busy.
+/// Runs one generation, and runs it again if an input took long. The input takes as long again, unless the machine was
+/// busy.
 fn live(seed: u64) -> Survived {
     let first = live_once(seed);
     if first.slowest < LONG || !first.failures.is_empty() {
@@ -79,8 +81,8 @@ fn live_once(seed: u64) -> Survived {
     survived
 }
 
-/// Runs generations from the seed `first` on, on `threads` threads, until `lies` lies were told. If a generation hangs, it ends
-/// early and leaves the generation's thread behind.
+/// Runs generations from the seed `first` on, on `threads` threads, until `lies` lies were told. If a generation hangs,
+/// it ends early and leaves the generation's thread behind.
 pub fn outlive(first: u64, lies: u64, threads: usize) -> Survived {
     let (seeds, told) = (Arc::new(AtomicU64::new(first)), Arc::new(AtomicU64::new(0)));
     let (sender, lives) = mpsc::channel();

@@ -1,10 +1,10 @@
-//! The world: hosts with their cores and disks, the network between them, and a queue of [`events`] in virtual time.
+//! The world: hosts with their cores and disks, the network between them, and a queue of `events` in virtual time.
 //!
 //! A host is a shell as the core's contract demands: it performs outputs in order, ticks at the deadline, and reports
 //! completions.
 //!
 //! A test drives a world by hand ([`World::add`], [`World::write`], [`World::run_for`], [`World::split`] ...);
-//! [`World::swarm`] drives it at random.
+//! `World::swarm` drives it at random.
 
 mod events;
 mod folders;
@@ -236,8 +236,8 @@ impl World {
         world
     }
 
-    /// Adds `count` hosts that know each other from an earlier generation. They start at once, so that none calls one that
-    /// does not run yet.
+    /// Adds `count` hosts that know each other from an earlier generation. They start at once, so that none calls one
+    /// that does not run yet.
     pub fn acquainted(&mut self, count: usize) {
         let hosts: Vec<usize> = (0..count).map(|_| self.add()).collect();
         let members: Vec<Member> = hosts.iter().map(|host| self.hosts[*host].member()).collect();

@@ -1,10 +1,8 @@
-//! Messages that arrived before those that come before them.
+//! A buffer for causal messages that arrive before their dependencies.
 //!
-//! They wait in memory, usually for a moment. This node has not acknowledged them, so it may drop them at any time: the
-//! sender retransmits them.
-//!
-//! Each is stored with the first thing that it lacks, and is checked again only when that has arrived, whatever else it
-//! lacks.
+//! They wait in memory, usually briefly. This node has not acknowledged them, so it may drop them at any time and the
+//! sender will retransmit them. Each message is indexed by its first missing dependency, and is checked again only when
+//! that one arrives.
 
 use std::collections::BTreeMap;
 

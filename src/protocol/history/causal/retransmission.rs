@@ -1,4 +1,4 @@
-//! Retransmission of pending messages, until they are delivered.
+//! Retransmits pending causal messages until they are delivered.
 
 use super::{Causal, CausalEffect, LOOKING, MAX_TOLD, PendingMessage, TOLD_BUDGET, Tell, Whom};
 use crate::history::message::{Message, MessageId};

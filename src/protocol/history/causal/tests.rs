@@ -1,4 +1,4 @@
-//! Runs causal machines alone, on a network and disks that fail at random, and checks the five properties.
+//! Runs causal broadcast alone, with random network and disk faults, and checks its five properties.
 
 use proptest::prelude::*;
 use rand::rngs::ChaCha8Rng;

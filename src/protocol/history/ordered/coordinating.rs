@@ -1,4 +1,5 @@
-//! A coordinator: from Start to Commit or Rollback.
+//! The coordinator (the Paxos leader, or proposer): wins an election with Start, proposes with Update, and ends with
+//! Commit or Rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,10 @@
-//! Messages of other nodes that wait here to be ordered.
+//! Messages that other nodes have forwarded to this one to be ordered.
 //!
-//! 1. A node that wants a message ordered hands it over again and again. If no node does so any more, the message has
-//!    been ordered elsewhere or cannot be ordered, and is forgotten.
-//! 2. A node passes a message on to the coordinator only if the message's origin handed it over. So two nodes do not
-//!    keep a message alive between them when its origin is gone.
-//! 3. These messages are bounded in number and in bytes.
+//! 1. A node forwards its message repeatedly until it is ordered. When the repetitions stop, the message has been
+//!    ordered elsewhere or cannot be ordered, and it is dropped.
+//! 2. A node relays a message to the coordinator only if it came directly from its origin. So two nodes cannot keep a
+//!    message circulating after its origin is gone.
+//! 3. These messages are limited in number and size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The steps of coordinators, the votes that answer them, and what a slot decides.
+//! The Paxos messages: the coordinator's steps, the voters' answers, ballots, and the batch that a slot decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Runs ordered machines alone, on a network and disks that fail at random.
+//! Runs Multi-Paxos alone, with random network and disk faults.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! A voter: which ballots it confirms and which batches it accepts. Only ballots decide that.
+//! The voter (the Paxos acceptor): decides, from ballot numbers alone, which ballots to confirm and which batches to
+//! accept.
 
 use std::collections::BTreeMap;
 

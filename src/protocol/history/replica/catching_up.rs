@@ -1,4 +1,4 @@
-//! How a node learns that it lacks part of the history and asks for it, and how it reports how far it is.
+//! Detects that the replica is behind and starts a catch-up, and reports the replica's own progress to peers.
 
 use std::collections::BTreeSet;
 

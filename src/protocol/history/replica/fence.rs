@@ -1,20 +1,17 @@
-//! The silence after a start: what a node withholds, and how it notices that others know something about it that it
-//! does not remember.
+//! The startup fence: a restarted node stays silent until it knows that its disk has not lost anything that peers have
+//! seen.
 //!
-//! A disk that was restored from a backup, or copied, has forgotten messages, ballots and votes of its node. If the
-//! node used their names a second time, others could deliver different messages under one name. So:
+//! A disk that was copied or restored from a backup lacks some of its node's messages, ballots and votes. If the node
+//! reused their ids, peers could deliver different messages under one id. Therefore:
 //!
-//! 1. After a start a node is silent until it is synchronised: until a majority of the voters told it how far they are,
-//!    and what they have seen of it. Nothing could be delivered before that anyway. It takes messages from its clients
-//!    and **withholds** them: they are on disk, and no other node hears of them. It gives no vote and starts no ballot.
-//!    When the silence ends, it retransmits the undelivered messages that it sent before the start. It hands the
-//!    ordered ones over even before that, because others may know them.
-//! 2. A node gives up its key when others have seen a message, a ballot or a vote of it that it does not remember.
-//! 3. A message that was withheld under an earlier key gets a new name under the next key. No other node has ever seen
-//!    its first name. A message that was not withheld keeps its name, because others may know it. This node goes on
-//!    sending it, like the messages of others.
-//! 4. Under a new key a node is a learner. It has given no vote: the batches and promises on its disk belong to the
-//!    earlier key.
+//! 1. After startup a node is silent until a quorum of voters has reported its progress and what it has seen from this
+//!    node. It does not vote or start a ballot. It accepts its clients' messages but **withholds** them: they are on
+//!    disk and no peer hears of them. When the fence is lifted, the node retransmits the undelivered messages that it
+//!    sent before the restart. It forwards the ordered ones even earlier, because peers may already know them.
+//! 2. A node replaces its key when peers have seen a message, ballot or vote of its own that it does not remember.
+//! 3. A withheld message gets a new id under the new key, since no peer has seen the old id. A message that was already
+//!    sent keeps its id, and the node relays it like any other node's message.
+//! 4. With a new key the node is a learner. The accepted batches and promises on its disk belong to the old key.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

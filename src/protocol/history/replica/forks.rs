@@ -1,11 +1,11 @@
-//! How a node notices that another one has another batch in a slot. Paxos rules that out, unless a voter lies or its
-//! disk has forgotten a vote.
+//! Fork detection: notices that a peer has a different batch in a decided slot. Paxos prevents this unless a voter lies
+//! or its disk has lost a vote.
 //!
-//! 1. The last [`Link`] is part of the fingerprint, so an exchange shows a difference. The node then asks how far the
-//!    other one is, and the answer has the link of the last slot that both know.
-//! 2. If that link differs, the node halves the slots in question with each further call, until it has the first one
-//!    that differs. Call and answer each carry a link, so both nodes find it.
-//! 3. A fork is only reported. The other node may lie, so its word must not stop this one.
+//! 1. The last [`Link`] of the hash chain is part of the fingerprint, so an exchange reveals a difference. The node
+//!    then asks for the peer's progress, and the answer contains the link of the last slot that both have.
+//! 2. If that link differs, a binary search finds the first slot that differs. Each call and each answer carries a
+//!    link, so both nodes find that slot.
+//! 3. A fork is only reported. The peer may be lying, so its claim must not stop this node.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Calls and answers from other nodes, and the bound on origins that only strangers name.
+//! Handles inbound calls and answers from other replicas, and limits how many origins unverified peers can introduce.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,13 @@
-//! Which history a node belongs to: it founds one, joins one, or leaves one for another.
+//! Creates a history, joins one, or switches to another.
 //!
-//! 1. Until the new history is on disk, the node sends and takes nothing of it, and nothing changes in the old one.
-//! 2. Without an operator's word, a node leaves a history only in two cases. Either the history is young: nothing was
-//!    decided or delivered in it, as a majority said. Or a majority of its first voters has left it, and nothing of it
-//!    has come here.
-//! 3. A node never joins a history a second time, because it must use a number only once in a history.
-//! 4. Two nodes vote beside the founder from the beginning, if the founder has met as many. So nothing is delivered that
-//!    would be lost with the founder, and the others go on without it.
+//! 1. Until the new history is on disk, the node neither sends nor accepts anything in it, and the old history does not
+//!    change.
+//! 2. Without an operator's command, a node leaves a history in only two cases: a quorum has reported that nothing was
+//!    decided or delivered in it, or a majority of its first voters has left it and this node has received nothing from
+//!    it.
+//! 3. A node never rejoins a history, because it must not reuse a sequence number there.
+//! 4. If the creating node has met two other nodes, they are voters from the start. Then nothing that is delivered is
+//!    lost with that node, and the others can continue without it.
 
 use std::collections::BTreeMap;
 

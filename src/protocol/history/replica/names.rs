@@ -1,13 +1,13 @@
-//! The names of a node's own ordered messages.
+//! Assigns ids to a node's own ordered messages.
 //!
-//! A node sends a message to others while its disk still writes it, so that a client does not wait for both in turn.
-//! After a crash, others may know a message that the disk has forgotten. So its name is never used again:
+//! To save latency, a node sends a message while its disk is still writing it. After a crash, peers may therefore know
+//! a message that the disk has lost, and its id must never be reused:
 //!
-//! 1. The first message of each run is durable before it is sent. After that, a message is sent only if its number is
-//!    at most [`EARLY`] beyond that of the last durable one.
-//! 2. So a node that starts again skips [`EARLY`] numbers after the last one that it remembers. The first message after
-//!    this gap names the last one before it ([`Message::follows`](crate::history::message::Message::follows)). Messages
-//!    that were sent and forgotten may be ordered between the two, or not at all.
+//! 1. The first message after a start is durable before it is sent. A later message is sent only if its number is at
+//!    most [`EARLY`] above the last durable one.
+//! 2. So a restarted node skips [`EARLY`] numbers. The first message after the gap names the last one before it
+//!    ([`Message::follows`](crate::history::message::Message::follows)). Messages that were sent but lost in the crash
+//!    are ordered between those two, or not at all.
 
 use crate::history::message::{Channel, MessageId};
 use crate::model::ids::NodeId;

@@ -1,9 +1,10 @@
-//! What a replica takes from readers: the nodes of guests that may not vote. They may lie about everything.
+//! Filters what a replica accepts from **readers**: the nodes of guests that may not vote. They are not trusted at all.
 //!
-//! 1. A reader may ask for any part of the history. Nothing that it says of the history is believed.
-//! 2. A reader sends only ordered messages. It could give two nodes different causal messages under one name, but a slot
-//!    holds one of them everywhere.
-//! 3. Its messages wait here only if they can be ordered next, and at most [`MAX_WAITING`] of one guest.
+//! 1. A reader may request any part of the history, but nothing that it reports about the history is believed.
+//! 2. A reader may send only ordered messages. It could send two nodes different causal messages with one id
+//!    (equivocation), whereas a slot has the same content everywhere.
+//! 3. A reader's message is queued only if it can be ordered next, and at most [`MAX_WAITING`] are queued for one
+//!    guest.
 
 use super::Replica;
 use crate::history::causal::Tell;
@@ -16,7 +17,8 @@ use crate::model::ids::NodeId;
 const MAX_WAITING: usize = 64;
 
 impl Replica {
-    /// The harmless part of a reader's call; `None` if it has none. `is_its` says whether a node has the reader's owner.
+    /// The harmless part of a reader's call; `None` if it has none. `is_its` says whether a node has the reader's
+    /// owner.
     pub(crate) fn call_of_reader(&self, ask: Ask, is_its: impl Fn(NodeId) -> bool) -> Option<Ask> {
         match ask {
             Ask::UpdateMe(_) | Ask::Link(_) => Some(ask),

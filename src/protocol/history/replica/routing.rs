@@ -1,4 +1,4 @@
-//! Carries out what the channels ask for: changes, calls to other nodes, deliveries.
+//! Performs the effects of both channels: changes to persist, calls to peers, and deliveries.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Which messages replicas deliver, whatever fails.
+//! Checks which messages replicas deliver under faults.
 
 mod keys;
 mod network;

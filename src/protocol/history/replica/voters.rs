@@ -1,4 +1,4 @@
-//! Who votes next: a learner asks to become a voter, and a voter arranges the next epoch.
+//! Drives reconfiguration in a replica: a learner asks to become a voter, and a voter prepares the next epoch.
 
 use rand::RngExt;
 

@@ -1,11 +1,10 @@
-//! The parts of every call and answer about a history. All code that looks for something in them uses the same
-//! traversal.
+//! One traversal over the parts of any history call or answer, and the validation built on it.
 //!
-//! A node checks these rules before a call or an answer changes anything:
+//! A node checks these rules before a call or an answer changes any state:
 //!
-//! 1. Every list has a bound, and every number lies within the [`Horizon`].
-//! 2. A message is only where its channel belongs: causal messages and their names in news and pages, ordered messages
-//!    in batches and hand-overs. So neither channel's machine ever gets a name of the other channel.
+//! 1. Every list has a maximum length, and every number lies within the [`Horizon`].
+//! 2. Causal messages and their ids appear only in news and pages, and ordered messages only in batches and forwarded
+//!    lists. So neither channel ever receives an id of the other.
 
 use std::collections::BTreeMap;
 

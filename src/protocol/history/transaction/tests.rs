@@ -1,5 +1,5 @@
-//! The founding table row by row, on the real machines. Each test begins in the row's state, gives the row's signal,
-//! and checks that the machine does what the table says.
+//! Tests the state table of proposal 0013 against the real state machines. Each test starts in a row's state, sends the
+//! row's signal, and checks the result.
 
 mod member;
 mod voter;

@@ -1,4 +1,4 @@
-//! What a member of a closed network keeps on its disk, and what the key of an owner can do.
+//! The credentials that a node of a closed network stores, and the operations that require an owner's key.
 
 use serde::{Deserialize, Serialize};
 
@@ -97,8 +97,8 @@ impl OwnerKey {
 }
 
 impl Invitation {
-    /// The node credentials of the node whose id is made from `first`. A new owner's key is derived from `key`, so that the text
-    /// of its invitation does not reveal it.
+    /// The node credentials of the node whose id is made from `first`. A new owner's key is derived from `key`, so that
+    /// the text of its invitation does not reveal it.
     fn node_credentials(&self, first: PublicKey, key: &SecretKey) -> NodeCredentials {
         let (network, entrances) = (self.network, self.entrances.clone());
         match (*self.invited).clone() {
@@ -137,9 +137,9 @@ impl NodeCredentials {
 
     /// The node credentials of this node when it starts with `key`.
     ///
-    /// A key that these node credentials do not name makes it another node, which needs its owner's key or an invitation. Without
-    /// either it keeps the old admission, and no other node listens to it. An invitation also replaces the admission of
-    /// the same node, because the earlier one may have ended before the node could use it.
+    /// A key that these node credentials do not name makes it another node, which needs its owner's key or an
+    /// invitation. Without either it keeps the old admission, and no other node listens to it. An invitation also
+    /// replaces the admission of the same node, because the earlier one may have ended before the node could use it.
     pub fn renewed(&self, key: &SecretKey, entry: Option<&Enrolment>) -> Self {
         let is_same = self.successors.last().map_or(self.first, |successor| successor.key) == key.public();
         let (first, successors) = if is_same { (self.first, self.successors.clone()) } else { (key.public(), Vec::new()) };

@@ -1,6 +1,6 @@
-//! Invitations, and the text that a person copies.
+//! Invitations, and their encoding as text that a user can copy.
 //!
-//! The text is [`FORMAT`], then these bytes in base64url:
+//! The text is [`FORMAT`] followed by these bytes in base64url:
 //!
 //! ```text
 //! invitation  network (32), secret (32), kind (1), what the kind names, entrances, checksum (3)

@@ -1,9 +1,9 @@
-//! The signatures that a node of a closed network puts on its claims and its versions.
+//! The signatures that a node of a closed network puts on its membership claims and its versions.
 //!
-//! 1. A node signs its address and its incarnation, together with its admission. So no other node can move it, give it
-//!    another run, or call it its own. The state in a claim is what others believe, and is not signed.
-//! 2. A node may replace its key: the old one signs the new one. Its id, made from the first key, stays.
-//! 3. A node signs each of its versions, together with the GUID.
+//! 1. A node signs its address and incarnation together with its admission, so no other node can forge any of them. The
+//!    state in a claim (alive, suspect, dead) is the opinion of other nodes and is not signed.
+//! 2. Key rotation: the old key signs the new one. The node id, which is derived from the first key, does not change.
+//! 3. A node signs each of its versions together with the blob's GUID.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,3 +1,5 @@
+//! Tests of invitations, admission, key rotation and expulsion.
+
 use super::*;
 use crate::model::ids::{BlobId, Sha256Digest};
 use crate::model::member::MemberState;

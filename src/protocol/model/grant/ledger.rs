@@ -1,8 +1,10 @@
-//! The ledger: the grants that the nodes of one owner have issued, and what became of them.
+//! The ledger: the grants that one owner's nodes have issued, with their revocations and usage.
 //!
-//! 1. Ledgers merge to the same result in any order. A revocation stays, and each node's count of bytes only grows.
-//! 2. A ledger keeps the [`MAX_KEPT`] grants that end last. No clock decides that, so a wrong clock loses nothing.
-//! 3. A grant that a full ledger would not keep counts as revoked. So dropping an entry never revives a token.
+//! 1. The ledger is a CRDT, so merges give the same result in any order: a revocation is permanent, and each node's
+//!    byte counter only grows.
+//! 2. A ledger keeps the [`MAX_KEPT`] grants that expire last. This does not depend on the current time, so a wrong
+//!    clock loses nothing.
+//! 3. A grant that a full ledger would not keep counts as revoked, so dropping an entry never revives a token.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Tests of the choice of holders, and of the limits on transfers.
+//! Tests of the transfer scheduler.
 
 use rand::SeedableRng;
 

@@ -1,11 +1,10 @@
-//! Finding the difference: which question comes next, and what an answer tells.
+//! The initiator's search for the set difference: chooses the next request and decodes the answers.
 //!
-//! 1. For whole sets, the peer's cells are compared with a copy of this node's own, made when the first of the peer's
-//!    came.
-//! 2. Sketches of partitions are made when they are asked for, each at one instant, and never continued. If one was too
-//!    short, a new one is asked for.
-//! 3. Each question leads only to finer ones about the same part of the set, and the finest, for items, only to its
-//!    next page. So the search ends.
+//! 1. For whole sets, the peer's cells are compared with a copy of this node's sketch, taken when the peer's first
+//!    cells arrived.
+//! 2. The sketch of a partition is computed on request and never extended. If it is too short, a new one is requested.
+//! 3. Each request leads only to finer requests about the same part of the set, and an item list only to its next page.
+//!    So the search terminates.
 
 use std::collections::{BTreeSet, VecDeque};
 

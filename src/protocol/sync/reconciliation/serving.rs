@@ -1,10 +1,10 @@
-//! How a node answers the peers that reconcile with it, and how many of them it serves at once.
+//! The responder's side of set reconciliation, with its limit on concurrent peers.
 //!
-//! 1. At most [`MAX_SERVED`] peers have a place. A peer gives its place up when it is done, and loses it when it begins
-//!    anew. Another peer may take the place after [`IDLE_TIMEOUT`] of idleness.
-//! 2. The cells of one number are those of one instant: the sketch is copied when the place is given.
-//! 3. Half of the places are for peers that this node has met. A stranger can get one of the others.
-//! 4. An answer reads [`MAX_SCANNED`] items at most, so that the core never stalls.
+//! 1. At most [`MAX_SERVED`] peers have a session, called a place. A peer releases its place when it finishes or starts
+//!    over. Another peer may take over a place that has been idle for [`IDLE_TIMEOUT`].
+//! 2. The sketch is copied when a place is assigned, so all cells of a session come from one point in time.
+//! 3. Half of the places are reserved for peers that this node has met.
+//! 4. One answer reads at most [`MAX_SCANNED`] items, so that the core never stalls.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

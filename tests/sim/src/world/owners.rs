@@ -1,7 +1,7 @@
 //! Closed networks with several owners, one of them hostile ([`super::forging`] says what that one does).
 //!
-//! The hostile guest never becomes honest. All rules of the checker and the chronicle hold among the honest hosts, which
-//! must come to rest while it goes on. Beyond these rules, an honest node:
+//! The hostile guest never becomes honest. All rules of the checker and the chronicle hold among the honest hosts,
+//! which must come to rest while it goes on. Beyond these rules, an honest node:
 //!
 //! 1. lists only nodes that were admitted, and knows an honest one only with its owner and with addresses and lives that
 //!    it had, neither forgotten nor expelled;
@@ -63,8 +63,8 @@ impl World {
         self.hosts[host].rotations += 1;
     }
 
-    /// Divides the hosts of a seed: up to a third are hostile, and now and then one belongs to an honest guest. In every
-    /// fourth seed the founder expels the hostile guest before `end`.
+    /// Divides the hosts of a seed: up to a third are hostile, and now and then one belongs to an honest guest. In
+    /// every fourth seed the founder expels the hostile guest before `end`.
     pub(super) fn divide_by_dice(&mut self, end: u64) {
         let count = self.hosts.len();
         let hostile = self.rng.random_range(1..=(count / 3).max(1));

@@ -1,4 +1,4 @@
-//! What a node may say and vote after a start, and under another key.
+//! Checks what a node may send and vote after a restart, and after it has replaced its key.
 
 use super::super::*;
 use super::network::{Net, Parcel, founded, id, place_of};

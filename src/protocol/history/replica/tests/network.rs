@@ -1,4 +1,4 @@
-//! Replicas on a network and disks that fail at random.
+//! A test harness: replicas on a network and disks with random faults.
 
 use rand::{RngExt, SeedableRng};
 

@@ -1,5 +1,5 @@
-//! The rows for a node that asks for an update or sends one, tested with a whole replica. Also the state that is shown
-//! when several things are under way.
+//! The rows for fetching and serving an update, tested with a whole replica, and the state that is reported when
+//! several activities overlap.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
-//! The rows for a voter: Start, Confirm, Update, Received, Commit and Rollback, tested with the machine that decides
-//! slots.
+//! The rows for a voter (Start, Confirm, Update, Received, Commit and Rollback), tested with the ordered channel.
 
 use std::collections::BTreeSet;
 
