@@ -105,7 +105,7 @@ pub enum CallError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The sender belongs to another cluster.
-    #[error("this node belongs to the cluster {ours:?}, the message to {theirs:?}")]
+    #[error("this node belongs to the cluster {ours:?}, but the message is for {theirs:?}")]
     OtherCluster {
         /// This node's cluster.
         ours: String,
@@ -113,7 +113,7 @@ pub enum Refusal {
         theirs: String,
     },
     /// This node does not speak that protocol version.
-    #[error("this node speaks protocol version {ours}, the message is of version {theirs}")]
+    #[error("this node uses protocol version {ours}, but the message has version {theirs}")]
     UnknownVersion {
         /// This node's version.
         ours: u32,
@@ -124,19 +124,19 @@ pub enum Refusal {
     #[error("{0}")]
     Malformed(String),
     /// This node already serves as many peers as it can at once.
-    #[error("this node reconciles with as many others as it can at once; retry in {retry_after} s")]
+    #[error("this node is busy with other peers; retry in {retry_after} s")]
     Busy {
         /// The peer may come back after so many seconds.
         retry_after: u32,
     },
     /// The core has ended, and the shell is about to build a new one.
-    #[error("this node of the cluster {cluster:?} cannot read or write its store for now")]
+    #[error("this node of the cluster {cluster:?} temporarily cannot read or write its store")]
     Stopped {
         /// This node's cluster.
         cluster: String,
     },
     /// The request claims to come from this node itself.
-    #[error("the message has this node's own id as its sender")]
+    #[error("the sender of the message has this node's own id")]
     FromSelf,
     /// The network is closed, and the sender does not belong to it.
     #[error(transparent)]

@@ -64,7 +64,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
     let address = json!({"address": founder.server.url}).to_string();
     let bearer = format!("Bearer {}", late.admin_token());
     let refused = late.post_with("/members", &[("content-type", "application/json"), ("authorization", &bearer)], address.as_bytes());
-    assert!(refused.problem(409).contains("used already"));
+    assert!(refused.problem(409).contains("already been used"));
     assert_eq!((alive(&founder), alive(&member), alive(&late)), (2, 2, 1));
 }
 
@@ -83,7 +83,7 @@ fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_
     assert_eq!(alive(&guest), 2);
     // Its first invitation was used already.
     let mut late = Node::start(&["--join", &used]);
-    eventually("it says why it is alone", || late.status()["refused"].as_str().is_some_and(|why| why.contains("used already")));
+    eventually("it says why it is alone", || late.status()["refused"].as_str().is_some_and(|why| why.contains("already been used")));
     late.server.kill();
     late.restart_with(&["--join", &invitation(&founder)]);
     eventually("it is in", || late.get(&blob).body == b"from outside");
@@ -114,7 +114,7 @@ fn an_expelled_node_is_out_for_good() {
     eventually("the founder is back", || founder.get(&blob).body == b"news");
     assert_eq!(states(&founder), ["alive", "alive", "expelled"]);
     eventually("it knows", || out.status()["refused"].as_str().is_some_and(|why| why.contains("expelled")));
-    eventually("its invitation has ended", || again.status()["refused"].as_str().is_some_and(|why| why.contains("ended")));
+    eventually("its invitation has ended", || again.status()["refused"].as_str().is_some_and(|why| why.contains("expired")));
     assert_eq!((out.get(&blob).status, again.get(&blob).status), (404, 404));
 }
 
@@ -174,7 +174,7 @@ fn a_member_that_was_away_until_an_invitation_ended_takes_its_node_from_an_opera
     eventually("the invitation has ended", || founder.get_with("/blobs", &[("authorization", &bearer)]).status == 401);
     drop(founder);
     away.restart();
-    eventually("it is refused", || newer.status()["refused"].as_str().is_some_and(|why| why.contains("ended")));
+    eventually("it is refused", || newer.status()["refused"].as_str().is_some_and(|why| why.contains("expired")));
     away.introduce(&newer);
     let blob = newer.upload("a.txt", b"at last");
     eventually("they exchange", || away.get(&blob).body == b"at last");

@@ -8,18 +8,18 @@ use crate::model::stamp::Stamp;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     /// A peer has a record with a stamp of this node that this node does not remember.
-    #[error("other nodes know writes of this node, up to the stamp {0}, that its store does not have")]
+    #[error("other nodes have writes from this node, up to timestamp {0}, that are missing from its store")]
     UnknownStamp(Stamp),
     /// A peer knows of a later run than this one.
-    #[error("other nodes know this node with the incarnation {0}, which its store does not have")]
+    #[error("other nodes know this node by incarnation {0}, which is newer than the one in its store")]
     UnknownIncarnation(u64),
     /// Another node has the key, in this run or a later one.
     #[error("another node has the same key, at {0}")]
     Elsewhere(String),
     /// A peer knows a message of this node under a name that this node never gave, or never sent.
-    #[error("other nodes know the message {0} of this node, which it does not remember sending")]
+    #[error("other nodes have message {0} from this node, which has no record of sending it")]
     UnknownMessage(MessageId),
     /// A peer knows a ballot of this node, or its vote for one, that this node does not remember.
-    #[error("other nodes know a vote of this node for the ballot {} of {}, which it does not remember", .0.round, .0.node)]
+    #[error("other nodes have this node's vote for ballot {} of {}, but this node has no record of it", .0.round, .0.node)]
     UnknownVote(Ballot),
 }

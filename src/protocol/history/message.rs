@@ -171,13 +171,13 @@ pub enum MessageError {
     MediaTypeTooLong,
     /// The frontier names the message itself or a later one of its origin, an ordered message of another origin, or
     /// more than [`MAX_FRONTIER`] messages.
-    #[error("the frontier of a message names messages that cannot come before it")]
+    #[error("a message depends on messages that cannot precede it")]
     InvalidFrontier,
     /// Sequence numbers begin at 1.
     #[error("a message has no sequence number")]
     NoSequence,
     /// A message or a name is where only the other channel's belong.
-    #[error("a message or a name belongs to the wrong channel")]
+    #[error("a message or message id belongs to the wrong channel")]
     WrongChannel,
     /// A number is greater than any node can have reached.
     #[error("{0}")]
@@ -186,10 +186,10 @@ pub enum MessageError {
     #[error("a message was sent after the year 9999")]
     SentBeyondEnd,
     /// A list has more entries than one call may have.
-    #[error("a list has more entries than one call may have")]
+    #[error("a list has more entries than one call allows")]
     TooMany,
     /// Bytes that are valid text must travel as text, so that equal messages are written alike.
-    #[error("the body of a message is text but written as base64")]
+    #[error("the body of a message is text but is encoded as base64")]
     NotCanonical,
 }
 

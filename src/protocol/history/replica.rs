@@ -119,7 +119,7 @@ pub struct World<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Full {
     /// Too many messages wait to be delivered.
-    #[error("too many messages wait to be delivered")]
+    #[error("too many messages are waiting for delivery")]
     Pending,
     /// The node is about to belong to another history.
     #[error("the node is joining a history")]

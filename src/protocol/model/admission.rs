@@ -81,16 +81,16 @@ pub struct Admission {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotAdmitted {
     /// It shows no admission, or one of another network.
-    #[error("this network is closed, and the node has no invitation to it: `gossip-cdn invite` makes one")]
+    #[error("this network is closed, and the node has no invitation to it: create one with `gossip-cdn invite`")]
     Uninvited,
     /// It comes too late.
-    #[error("the invitation has ended: `gossip-cdn invite` makes another one")]
+    #[error("the invitation has expired: create a new one with `gossip-cdn invite`")]
     Ended,
     /// Others came before.
-    #[error("the invitation was used already: `gossip-cdn invite` makes another one")]
+    #[error("the invitation has already been used: create a new one with `gossip-cdn invite`")]
     Used,
     /// Its owner has [`MAX_NODES_OF_GUEST`] already.
-    #[error("the owner of the node has brought {MAX_NODES_OF_GUEST} nodes, and a guest may bring no more")]
+    #[error("the node's owner already has {MAX_NODES_OF_GUEST} nodes, which is the limit for a guest")]
     TooMany,
     /// It calls with a key that it has replaced.
     #[error("the node has replaced this key with --new-key, so this is an old copy of its data folder")]
@@ -99,7 +99,7 @@ pub enum NotAdmitted {
     #[error("the node was expelled from this network")]
     Expelled,
     /// The called node itself is out.
-    #[error("the called node was expelled from its network, and answers nobody")]
+    #[error("the called node was expelled from its network and refuses all requests")]
     Outside,
 }
 

@@ -190,12 +190,12 @@ impl Contribution {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoPlace {
     /// The node gives no space.
-    #[error("This node is being drained, so it takes no uploads. Use another node.")]
+    #[error("This node is being drained and does not accept uploads. Use another node.")]
     Draining,
     /// So many nodes would need room.
     #[error("Fewer than {0} nodes have room for this upload. Delete blobs, or add a node.")]
     NetworkFull(usize),
     /// A guest would use more than it gives.
-    #[error("Your blobs would take {} bytes with their copies, but your nodes give {}. Delete blobs, or raise --space.", .0.uses, .0.gives)]
+    #[error("Your blobs and their copies would use {} bytes, but your nodes contribute only {}. Delete blobs, or raise --space.", .0.uses, .0.gives)]
     BeyondShare(Contribution),
 }

@@ -84,7 +84,7 @@ pub struct Suspicion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
     /// The id must be made from the key.
-    #[error("the id of a member is not made from its public key")]
+    #[error("the id of a member does not match its public key")]
     KeyMismatch,
     /// The address must be an `http://` or `https://` base URL without a path, of at most [`MAX_ADDRESS`] bytes.
     #[error("the address of a member is not a base URL such as http://127.0.0.1:7701")]

@@ -49,19 +49,19 @@ pub struct Object {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
     /// See [`is_bucket_name`].
-    #[error("the name of a bucket needs 3 to 63 small letters, digits, hyphens and dots, and must look like a host name")]
+    #[error("a bucket name must have 3 to 63 lowercase letters, digits, hyphens and dots, and must look like a host name")]
     Bucket,
     /// Browsers and proxies resolve `.` and `..`, and XML cannot carry most control characters.
-    #[error("a key may have up to {MAX_KEY} bytes, no segment . or .., and no control character but tabs and line ends")]
+    #[error("a key may have up to {MAX_KEY} bytes, no path segment . or .., and no control characters except tabs and line breaks")]
     Key,
     /// Beyond [`MAX_HEADERS`].
-    #[error("the headers of an object may have {MAX_HEADERS} bytes together")]
+    #[error("the headers of an object must not exceed {MAX_HEADERS} bytes in total")]
     HeadersTooLarge,
     /// A node sends these headers to browsers, so another owner's node must not choose them freely.
-    #[error("an object has a header that nodes do not keep, or one with a control character")]
+    #[error("the object has a header that cannot be stored or that contains a control character")]
     Header,
     /// The GUID and the key do not belong together.
-    #[error("this GUID stands for a key in a bucket, and can only be written under that key")]
+    #[error("this GUID belongs to a key in a bucket, and can only be written through that key")]
     Misplaced,
 }
 

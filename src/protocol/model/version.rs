@@ -117,13 +117,13 @@ pub struct Version {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// Its stamp must be its origin's entry in its clock.
-    #[error("the stamp of a version is not its origin's entry in its clock")]
+    #[error("the version's timestamp does not match its origin's entry in its vector clock")]
     StampNotInClock,
     /// What it covers must be older than it is.
-    #[error("the stamp of a version is not the greatest entry of its clock")]
+    #[error("the version's timestamp is not the greatest entry of its vector clock")]
     StampNotGreatest,
     /// No write could follow it for a long time, or ever.
-    #[error("the stamp of a version lies more than a hundred years in the future")]
+    #[error("the version's timestamp is more than a hundred years in the future")]
     StampBeyondHorizon,
     /// Beyond [`MAX_SIZE`].
     #[error("the payload of a version is larger than a pebibyte")]
@@ -132,7 +132,7 @@ pub enum Malformed {
     #[error("the media type or file name of a version is longer than {MAX_TEXT} bytes")]
     TextTooLong,
     /// A control character in a media type or file name: users cannot type it, and it takes six bytes of JSON.
-    #[error("the media type or file name of a version has a control character")]
+    #[error("the media type or file name of a version contains a control character")]
     ControlCharacter,
     /// Its bucket, key or headers break a rule.
     #[error(transparent)]

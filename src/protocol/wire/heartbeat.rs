@@ -44,7 +44,7 @@ pub enum HeartbeatError {
     #[error("not a heartbeat: {0}")]
     Malformed(#[from] serde_json::Error),
     /// Of another cluster or protocol version.
-    #[error("a heartbeat of another cluster or version")]
+    #[error("the heartbeat is from another cluster or protocol version")]
     Foreign,
     /// What it claims breaks a rule.
     #[error("{0}")]

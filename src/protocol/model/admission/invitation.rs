@@ -77,7 +77,7 @@ pub(super) enum Invited {
 
 /// A text that is no invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is no invitation, or not all of it: copy the whole text that `gossip-cdn invite` prints after --join")]
+#[error("the invitation is invalid or incomplete: copy the whole text that `gossip-cdn invite` prints after --join")]
 pub struct InvitationError;
 
 impl Invitation {
