@@ -12,6 +12,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use gossip_cdn_protocol::object::HEADERS;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
@@ -92,7 +93,15 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
 fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, ApiError> {
     let target = call.request.uri().path_and_query().map_or("/", |target| target.as_str());
     let head = http1::Request::builder().method(call.request.method().as_str()).uri(target);
-    let head = call.request.headers().iter().fold(head, |head, (name, value)| head.header(name.as_str(), value.as_bytes()));
+    let headers = call.request.headers();
+    let head = headers.keys().fold(head, |head, name| {
+        let values = headers.get_all(name).map(HeaderValue::as_bytes);
+        if HEADERS.contains(&name.as_str()) {
+            // `s3s` refuses these headers if they are repeated. A signature covers them joined by commas, too.
+            return head.header(name.as_str(), values.collect::<Vec<_>>().join(&b','));
+        }
+        values.fold(head, |head, value| head.header(name.as_str(), value))
+    });
     // `s3s` answers 411 to a stream of unknown length, so a request without a body needs an empty one.
     let has_body = call.header("content-length").or_else(|| call.header("transfer-encoding")).is_some();
     let body = if has_body { body_of(Rc::clone(call)).into() } else { s3s::Body::empty() };
