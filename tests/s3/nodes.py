@@ -86,10 +86,12 @@ class Node:
         self.process.kill()
         self.process.wait()
 
+    def admin_token(self):
+        return (self.data / "admin-token").read_text().strip()
+
     def ask(self, method, path):
         """Calls the plain API as the operator."""
-        token = (self.data / "admin-token").read_text().strip()
-        answer = send(method, self.url + path, headers={"Authorization": f"Bearer {token}", "Accept": "application/json"})
+        answer = send(method, self.url + path, headers={"Authorization": f"Bearer {self.admin_token()}", "Accept": "application/json"})
         assert answer.status < 300, answer.data
         return json.loads(answer.data or "null")
 
