@@ -6,7 +6,6 @@ use std::str::FromStr;
 
 use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_protocol::{BlobId, VersionId};
-
 use gossip_cdn_schema::keys;
 
 /// The base URL of a node, without a slash at its end.

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};
@@ -12,7 +13,6 @@ use super::error::{CommandError, Tally};
 use super::list::{PAGE, size_of};
 use super::screen::{Screen, entries, printable, table, text_of};
 use super::{Connection, Outcome};
-use gossip_cdn_schema::keys::{is_folder, path_of};
 
 /// Arguments of `bucket`.
 #[derive(Debug, Args)]

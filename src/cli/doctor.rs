@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use awc::http::header;
 use clap::Args;
+use gossip_cdn_server::clock::Clock;
 use serde_json::{Value, json};
 
 use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, entries, printable, table};
 use super::{Connection, Outcome};
-use gossip_cdn_server::clock::Clock;
 
 /// If two clocks differ by more, warn: they decide which of two concurrent writes is the later one.
 const CLOCK_WARN: Duration = Duration::from_secs(5);

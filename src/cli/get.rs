@@ -14,7 +14,10 @@ use std::io;
 use std::path::{Path, PathBuf, is_separator};
 
 use clap::Args;
+use fetch::Break;
 use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
+use gossip_cdn_schema::keys::base_name;
+use part::{Part, Pipe};
 use serde::Deserialize;
 
 use super::address::{BlobName, BlobRef};
@@ -22,9 +25,6 @@ use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
-use fetch::Break;
-use gossip_cdn_schema::keys::base_name;
-use part::{Part, Pipe};
 
 /// Most attempts, if the blob is replaced during each of them.
 const ROUNDS: usize = 3;

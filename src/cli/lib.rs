@@ -28,9 +28,8 @@ mod screen;
 mod scrub;
 mod tokens;
 
-use clap::{Args, Subcommand};
-
 use address::NodeUrl;
+use clap::{Args, Subcommand};
 use client::Client;
 use error::{CommandError, Tally};
 use screen::Screen;

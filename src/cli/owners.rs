@@ -7,13 +7,13 @@ use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
+use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
 use super::client::{Client, collect};
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, entries, text_of};
 use super::{Connection, Outcome};
-use gossip_cdn_schema::time::Span;
 
 /// Arguments of `invite`.
 #[derive(Debug, Args)]

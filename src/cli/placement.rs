@@ -5,13 +5,13 @@ use std::time::Duration;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_protocol::model::layout::CopyCount;
+use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
 use super::client::{Client, collect, with_query};
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, entries, text_of};
 use super::{Connection, Outcome};
-use gossip_cdn_schema::time::Span;
 
 /// How often to ask the node for its progress.
 const ASK: Duration = Duration::from_millis(500);

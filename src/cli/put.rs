@@ -24,6 +24,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_schema::keys::path_of;
 use indicatif::ProgressBar;
 use serde::Deserialize;
 use serde_json::Value;
@@ -37,7 +38,6 @@ use super::client::{self, Client, IDLE, with_query};
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
-use gossip_cdn_schema::keys::path_of;
 
 /// Uploads in progress at the same time.
 const AT_ONCE: usize = 4;

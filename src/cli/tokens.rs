@@ -3,6 +3,8 @@
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_protocol::model::grant::{GrantId, Rights, SignedGrant};
+use gossip_cdn_schema::size::Size;
+use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
 use super::address::BlobName;
@@ -11,8 +13,6 @@ use super::error::{CommandError, Tally};
 use super::list::delete;
 use super::screen::{Screen, bytes, entries, table, text_of};
 use super::{Connection, Outcome};
-use gossip_cdn_schema::size::Size;
-use gossip_cdn_schema::time::Span;
 
 /// Arguments of `token`.
 #[derive(Debug, Args)]

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::clock::Clock;
 use instant_acme::{Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy};
 use rustls::ServerConfig;
 use rustls::server::ClientHello;
@@ -25,7 +26,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::issued::Issued;
-use gossip_cdn_server::clock::Clock;
 
 /// The directory of Let's Encrypt.
 pub const DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";

@@ -18,6 +18,9 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use clap::Args;
+pub use demo::DemoConfig;
+pub use flags::NodeArgs;
+use flags::read_file;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::model::admission::{self, Invitation};
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
@@ -30,14 +33,11 @@ use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
 use gossip_cdn_service::auth::NO_SECRET;
 use gossip_cdn_service::{Audience, Settings};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
+pub use lan::LanSetting;
 use rustls::pki_types::DnsName;
 
 pub use self::remote_tier::{Provider, RemoteTierConfig};
 use crate::acme::{self, AcmeSettings};
-pub use demo::DemoConfig;
-pub use flags::NodeArgs;
-use flags::read_file;
-pub use lan::LanSetting;
 
 /// Default address of the bootstrap node.
 pub const BOOTSTRAP: &str = "http://127.0.0.1:7700";

@@ -31,8 +31,13 @@ use futures_util::future::join_all;
 use gossip_cdn_http as http;
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreError, node};
+use gossip_cdn_runtime::driver::{self, Driver, Handle};
+use gossip_cdn_runtime::gossip::{self, PeerContext};
+use gossip_cdn_runtime::peers::lan::{Lan, Segment};
+use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key, public_invitation};
 use gossip_cdn_server::admin_token::AdminToken;
 use gossip_cdn_server::certificate::Certificate;
+use gossip_cdn_server::clock::{self, Clock};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Hosts, Origins};
@@ -49,11 +54,6 @@ use tokio_util::task::TaskTracker;
 pub use self::demo::{RunningDemo, run_demo};
 use crate::acme::{Renewed, Renewer};
 use crate::config::NodeConfig;
-use gossip_cdn_runtime::driver::{self, Driver, Handle};
-use gossip_cdn_runtime::gossip::{self, PeerContext};
-use gossip_cdn_runtime::peers::lan::{Lan, Segment};
-use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key, public_invitation};
-use gossip_cdn_server::clock::{self, Clock};
 
 /// How long requests in flight may take after a stop was requested.
 const DRAIN: Duration = Duration::from_secs(10);

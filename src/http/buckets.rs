@@ -10,10 +10,9 @@ use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::Bucket;
+use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
 

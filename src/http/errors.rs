@@ -9,8 +9,7 @@ use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::{Error, ErrorKind};
 
-use crate::HINT;
-use crate::State;
+use crate::{HINT, State};
 
 /// The error of a route. Every error of the service converts to it.
 #[derive(Debug)]

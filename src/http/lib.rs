@@ -33,6 +33,8 @@ use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResp
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
 use actix_web::{HttpMessage as _, HttpRequest};
+use gossip_cdn_runtime::gossip::{self, Strangers};
+use gossip_cdn_runtime::peers::reports::Reports;
 use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
@@ -52,8 +54,6 @@ use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
 use self::buckets::objects;
 pub use self::site::Site;
-use gossip_cdn_runtime::gossip::{self, Strangers};
-use gossip_cdn_runtime::peers::reports::Reports;
 
 /// The state that only this API needs. All workers share it.
 pub struct State {

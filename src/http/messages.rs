@@ -14,28 +14,25 @@ use actix_web::{HttpRequest, HttpResponse, get, post, put};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::StreamExt as _;
-use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::history::disk::{Order, Place};
 use gossip_cdn_protocol::history::message::{Body, Channel, MAX_BODY, Message, MessageId};
 use gossip_cdn_protocol::io::{AdoptError, Say, Standing};
+use gossip_cdn_protocol::{NodeId, Store as _};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body as Incoming;
 use gossip_cdn_server::timeout::ClientTimeout;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::UploadQuota;
 use gossip_cdn_service::media::media_type;
+use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::History;
 use serde::Deserialize;
 
 use crate::auth::{self, MayAdmin, MayWrite};
 use crate::blobs::upload::{content_length, content_type};
 use crate::body;
-use crate::errors::HttpError;
-use crate::errors::{self, refuse_upload};
+use crate::errors::{self, HttpError, refuse_upload};
 
 /// Messages of a page by default.
 const LIMIT: usize = 100;

@@ -14,9 +14,7 @@ use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Size, Text};
-use gossip_cdn_service::Audience;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Audience, Error, Service};
 use gossip_cdn_store::{ListQuery, Order};
 
 use crate::auth::MayRead;

@@ -14,15 +14,13 @@ use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::VersionId;
 use gossip_cdn_schema::keys::{base_name, is_folder};
 use gossip_cdn_server::content_policy::ContentPolicy;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::KeyQuery;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use self::hosts::Site;
 pub(crate) use self::zip::Zips;
-
 use crate::blobs::download::{self, DownloadQuery, is_set};
 use crate::buckets::keys::KeyPath;
 

@@ -27,14 +27,6 @@ mod snapshot;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use crate::model::horizon::{BeyondHorizon, Horizon};
-use crate::model::ids::{BlobId, NodeId};
-use crate::model::member::{Member, Suspicion};
-use crate::model::record::{MAX_BYTES, Record, record_size};
-use crate::model::version::Malformed;
-
 pub use calls::{Answer, Kind, Request};
 pub use grants::Grants;
 pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
@@ -45,7 +37,14 @@ pub use records::{
     CellsAnswer, CellsRequest, Compared, Digest, ItemsAnswer, ItemsRequest, PartitionsAnswer, PartitionsRequest, RecordsAnswer,
     RecordsRequest, SketchesAnswer, SketchesRequest,
 };
+use serde::{Deserialize, Serialize};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
+
+use crate::model::horizon::{BeyondHorizon, Horizon};
+use crate::model::ids::{BlobId, NodeId};
+use crate::model::member::{Member, Suspicion};
+use crate::model::record::{MAX_BYTES, Record, record_size};
+use crate::model::version::Malformed;
 
 /// The version of this protocol.
 pub const VERSION: u32 = 2;

@@ -34,6 +34,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{Input, Node, StoreError};
+use gossip_cdn_server::clock::{self, Clock};
 use gossip_cdn_store::{Room, Store};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -46,7 +47,6 @@ use self::registrations::Registrations;
 use self::reopen::{Backoff, reopen};
 use crate::peers::lan::RunningLan;
 use crate::peers::{Peers, Transfers};
-use gossip_cdn_server::clock::{self, Clock};
 
 /// Most inputs of one kind that the core handles in a row before its persists go to the writer.
 const MAX_AT_ONCE: usize = 64;
@@ -280,12 +280,12 @@ mod tests {
     use gossip_cdn_protocol::io::{Say, SayError};
     use gossip_cdn_protocol::node::{Config, Identity};
     use gossip_cdn_protocol::{Node, PublicKey};
+    use gossip_cdn_server::tls::OwnKey;
+    use gossip_cdn_store::Writer;
     use tokio::task::unconstrained;
 
     use super::*;
     use crate::fixture;
-    use gossip_cdn_server::tls::OwnKey;
-    use gossip_cdn_store::Writer;
 
     /// A driver that does not run yet.
     fn driver(dir: &std::path::Path) -> (Driver, Handle, Writer) {

@@ -26,6 +26,7 @@ use actix_web::http::Method;
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ContentType, TRANSFER_ENCODING};
 use actix_web::web::{self, Bytes, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
+use bodies::{Bodies, Share};
 use futures_util::{Stream, stream};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
@@ -36,6 +37,7 @@ use gossip_cdn_server::stream::Stream as Connection;
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::tls;
 use gossip_cdn_store::{PayloadReader, Store};
+use handshakes::Handshakes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -44,8 +46,6 @@ use tokio::time::timeout_at;
 
 use crate::driver::Handle;
 use crate::peers::{Pace, frame_head};
-use bodies::{Bodies, Share};
-use handshakes::Handshakes;
 
 /// How much of an encoded payload goes to the network at once.
 const PIECE: usize = 256 << 10;

@@ -36,7 +36,8 @@ impl ApiError {
 
 impl<E: Into<Error>> From<E> for ApiError {
     fn from(error: E) -> Self {
-        use {ErrorKind as K, S3ErrorCode as Code};
+        use ErrorKind as K;
+        use S3ErrorCode as Code;
         let error = error.into();
         let (kind, name, sentence) = error.describe();
         error.cause().inspect(|cause| request::log_cause(name, cause, kind == K::Internal));

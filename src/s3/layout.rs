@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
-use super::checksums::{Algorithm, Metadata};
 use gossip_cdn_service::multipart::MAX_PARTS;
 use gossip_cdn_store::StoredPart;
+
+use super::checksums::{Algorithm, Metadata};
 
 const PARTS: &str = "parts";
 /// Longest text of the fact, in bytes. Every node keeps it.

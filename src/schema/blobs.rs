@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::time::rfc3339;
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, VersionId, WallTime};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::headers::entity_tag;
 use crate::links::link_of;
+use crate::time::rfc3339;
 
 /// The description of a blob.
 #[derive(Debug, Clone, Serialize, ToSchema)]

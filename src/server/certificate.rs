@@ -3,12 +3,12 @@
 //! A renewed certificate is used from the next connection on. If the new files cannot be used, the server keeps the old
 //! certificate and says so in the log.
 
-use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

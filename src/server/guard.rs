@@ -18,9 +18,8 @@ use std::sync::Arc;
 use actix_web::Error;
 use actix_web::body::{EitherBody, MessageBody};
 use actix_web::dev::{RequestHead, ServiceRequest, ServiceResponse};
-use actix_web::http::header;
 use actix_web::http::uri::Authority;
-use actix_web::http::{StatusCode, Version};
+use actix_web::http::{StatusCode, Version, header};
 use actix_web::middleware::Next;
 use actix_web::web::Data;
 

@@ -17,6 +17,7 @@ mod write;
 
 use std::sync::Arc;
 
+use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
 use prometheus_client::metrics::counter::Counter;
@@ -25,7 +26,6 @@ use tokio::sync::Semaphore;
 pub use self::open::Opened;
 pub use self::put::Arrived;
 pub use self::write::{Condition, Copies};
-use gossip_cdn_runtime::driver::Handle;
 
 /// The blob operations of a node.
 #[derive(Clone)]

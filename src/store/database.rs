@@ -15,12 +15,12 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use health::{Degraded, Health};
+use overlay::Overlay;
 use parking_lot::RwLock;
 use redb::{Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use super::folder::faults::{Faults, Operation};
-use health::{Degraded, Health};
-use overlay::Overlay;
 
 /// The database of a store, which can be closed and opened again.
 pub(super) struct Database {

@@ -9,19 +9,18 @@
 mod changes;
 pub(super) mod rows;
 
+pub(super) use changes::{Changing, weight};
 use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch, Entry};
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
+use rows::{HistoryState, Standing, damaged};
 use uuid::Uuid;
-
-pub(super) use changes::{Changing, weight};
 
 use super::view::View;
 use super::{Store, reading, tables};
-use rows::{HistoryState, Standing, damaged};
 
 /// Most bytes of message bodies in a page. A page holds at least one message, however long.
 pub const PAGE_BYTES: usize = 4 << 20;

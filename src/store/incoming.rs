@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arrivals::Arrival;
 use bao_tree::BaoTree;
 use bao_tree::io::outboard::PostOrderOutboard;
 use bao_tree::io::sync::{DecodeResponseIter, OutboardMut};
@@ -31,7 +32,6 @@ use super::payloads::pins::Pin;
 use super::payloads::tree::{BLOCK, TREELESS_MAX, chunks};
 use super::writer::queue::{PayloadRow, Request};
 use super::{INLINE_MAX, Shared, Store};
-use arrivals::Arrival;
 
 /// A transfer checks the free space of the disk each time this many bytes arrived.
 const ROOM_STEP: u64 = 1 << 20;

@@ -65,6 +65,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use database::Database;
+pub use database::health::Degraded;
+use folder::Folder;
+pub use folder::OpenError;
+use folder::faults::Faults;
 use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
@@ -72,41 +77,34 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Persist, PublicKey, Record, StoreError};
-use parking_lot::Mutex;
-use redb::Error;
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-
-pub use database::health::Degraded;
-pub use folder::OpenError;
 pub use history::{History, HistorySize, PAGE_BYTES};
+use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
 pub use multipart::{Multipart, PartWriter, Plan, StoredPart};
 pub use objects::{KeyPage, KeyQuery, ListedObject};
+use parking_lot::Mutex;
 pub use payloads::damage::DamageCounts;
-pub use payloads::hot::read_if_cached;
-pub use payloads::pins::Pin;
-pub use payloads::tree::{decode, groups};
-pub use payloads::{FirstReading, PayloadReader, PutError, ReadError};
-pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
-pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
-pub use space::Booking;
-pub use upload::{Stored, Upload};
-pub use writer::Writer;
-pub use writer::queue::{Reply, Room};
-
-use database::Database;
-use folder::Folder;
-use folder::faults::Faults;
-use incoming::arrivals::Arrivals;
 use payloads::damage::{Damages, Evidence, Noted};
 use payloads::hot::Hot;
+pub use payloads::hot::read_if_cached;
+pub use payloads::pins::Pin;
 use payloads::pins::Pins;
+pub use payloads::tree::{decode, groups};
 use payloads::verified::Verified;
+pub use payloads::{FirstReading, PayloadReader, PutError, ReadError};
+use redb::Error;
+pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
+pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
+use serde::{Deserialize, Serialize};
+pub use space::Booking;
+use tokio::sync::watch;
+pub use upload::{Stored, Upload};
 use view::{Memtables, View};
+pub use writer::Writer;
 use writer::queue::{PayloadRow, Queue, Request};
+pub use writer::queue::{Reply, Room};
 
 /// Largest payload kept inside the database, in bytes. Larger ones are files. The database rounds the size of key,
 /// value and 8 bytes up to the next power of two, so this limit is just below one.

@@ -22,16 +22,16 @@ use std::sync::{Arc, Weak};
 
 use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
+use damage::Evidence;
 use gossip_cdn_protocol::{ContentHash, StoreError};
+use medium::Medium;
 use redb::Error;
+use tree::{GROUP, TREELESS_MAX, Tree};
+use verified::Groups;
 
 use super::remote::object::RemoteObject;
 use super::view::View;
 use super::{Shared, Store, reading, tables};
-use damage::Evidence;
-use medium::Medium;
-use tree::{GROUP, TREELESS_MAX, Tree};
-use verified::Groups;
 
 /// A payload that is here.
 #[derive(Debug, Clone)]

@@ -26,13 +26,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, NodeId};
+pub use offloader::Offloader;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use crate::Store;
 use crate::writer::queue::Request;
-pub use offloader::Offloader;
 
 /// The object that holds the id of the node.
 const MARKER: &str = "node";

@@ -15,15 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::{StoreError, WallTime};
+pub use inspection::ScrubState;
+use inspection::{Inspection, Steps};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{ReadError, Store};
-
-pub use inspection::ScrubState;
-use inspection::{Inspection, Steps};
 
 /// What a payload costs besides its bytes, in bytes, so that many small ones are paced, too. About a page of the disk.
 const EACH: u64 = 4096;

@@ -20,12 +20,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::item::RecordKey;
+use memtable::Memtable;
 use parking_lot::RwLock;
 use redb::{AccessGuard, Error, Key, Range, ReadOnlyTable, ReadTransaction, StorageError, Value};
 
 use super::tables::encoding::{self, Rest, write_number};
 use super::tables::{self, Row, StoreTable};
-use memtable::Memtable;
 
 /// The rows that the tables lack.
 #[derive(Default)]

@@ -12,12 +12,12 @@ pub(super) mod queue;
 
 use std::sync::Arc;
 
+use committer::{Committer, unlink};
 use gossip_cdn_protocol::StoreError;
+use queue::{Request, answer};
 use tokio::sync::mpsc;
 
 use super::{Shared, store_error, unless_damaged};
-use committer::{Committer, unlink};
-use queue::{Request, answer};
 
 /// Most requests in a batch. A guess: about what arrives during an fsync of a slow disk.
 const MAX_REQUESTS: usize = 1024;

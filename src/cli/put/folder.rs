@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_schema::keys::escaped;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 
@@ -17,7 +18,6 @@ use crate::bucket::{self, KeyRef};
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, entries, printable, text_of};
-use gossip_cdn_schema::keys::escaped;
 
 /// The size and the BLAKE3 of the files that a bucket has already, by their paths in the folder.
 type Present = BTreeMap<String, (u64, String)>;

@@ -8,12 +8,12 @@ use std::str::FromStr;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use gossip_cdn_protocol::model::layout::CopyCount;
+use gossip_cdn_schema::size::Size;
+use gossip_cdn_schema::time::Span;
 use gossip_cdn_server::logging::LogFormat;
 use serde::{Deserialize, Deserializer};
 
 use super::{ConfigError, LanSetting};
-use gossip_cdn_schema::size::Size;
-use gossip_cdn_schema::time::Span;
 
 /// Flags of `gossip-cdn node`, and their environment variables. The configuration file has the same settings, except
 /// those that make sense for a single start only.

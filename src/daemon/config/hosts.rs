@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 
 use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
+use gossip_cdn_runtime::peers::host_of;
 
 use super::{ConfigError, NodeConfig};
-use gossip_cdn_runtime::peers::host_of;
 
 /// Sorts the values into the node's names and the buckets by their names. Requests may use a name with any port.
 pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String, String>), ConfigError> {

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub(crate) use calls::RemoteCalls;
 use gossip_cdn_store::RemoteTier;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
@@ -17,7 +18,6 @@ use object_store::{ClientOptions, Error, ObjectStore, ObjectStoreExt as _, Retry
 use tokio::runtime::Handle;
 
 use crate::config::{Provider, RemoteTierConfig};
-pub(crate) use calls::RemoteCalls;
 
 /// A larger object is sent in parts of this many bytes, or in [`MAX_PARTS`] larger ones.
 const PART: u64 = 8 << 20;

@@ -4,8 +4,7 @@ use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_schema::tokens::AdminTokenResponse;
 use gossip_cdn_server::transport::Transport;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 
 use crate::errors::HttpError;
 

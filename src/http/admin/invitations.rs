@@ -11,13 +11,13 @@ use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_schema::members::{InvitationResponse, KeyBackup};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::clock;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::auth::MayAdmin;
-use crate::errors::HttpError;
-use crate::errors::{self};
+use crate::errors::{
+    HttpError, {self},
+};
 
 /// How long an invitation lasts if the request does not say.
 const USUAL: Duration = Duration::from_secs(24 * 3600);

@@ -11,13 +11,13 @@ use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 
 use crate::admin::network::before;
 use crate::auth::MayAdmin;
-use crate::errors::HttpError;
-use crate::errors::{self};
+use crate::errors::{
+    HttpError, {self},
+};
 
 /// Lists the members this node knows, itself included.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]

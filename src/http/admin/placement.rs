@@ -4,8 +4,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, get, post};
 use gossip_cdn_protocol::model::layout::LayoutChange;
 use gossip_cdn_schema::placement::PlacementResponse;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::auth::MayAdmin;

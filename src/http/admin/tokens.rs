@@ -12,9 +12,7 @@ use gossip_cdn_schema::links::link;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_schema::tokens::{ShareResponse, TokenResponse, TokensResponse};
 use gossip_cdn_server::clock;
-use gossip_cdn_service::Audience;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Audience, Error, Service};
 use serde::Deserialize;
 
 use crate::auth::{MayAdmin, MayRead, principal};

@@ -3,13 +3,11 @@
 use actix_web::web::{Data, Path, ReqData};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 
 use crate::auth::MayDelete;
 use crate::blobs::upload;
-use crate::errors::HttpError;
-use crate::errors::other_name;
+use crate::errors::{HttpError, other_name};
 
 /// Deletes a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"),

@@ -17,30 +17,25 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data, Path, Query, ReqData};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 use gossip_cdn_schema::links::{is_payload, link};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
 use gossip_cdn_service::blobs::Opened;
 use gossip_cdn_service::media::BYTES;
 use gossip_cdn_service::preconditions::{ReadOutcome, last_modified};
 use gossip_cdn_service::read::Found;
+use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
-use crate::errors::HttpError;
-use crate::errors::other_name;
-use crate::syntax::accept;
+use crate::errors::{HttpError, other_name};
 use crate::syntax::byteranges::Framing;
-use crate::syntax::conditional;
-use crate::syntax::digests;
 use crate::syntax::range::{Selection, select};
+use crate::syntax::{accept, conditional, digests};
 
 /// The bytes were here.
 const HIT: &str = "gossip-cdn; hit";

@@ -5,13 +5,11 @@ use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_schema::blobs::{Holder, HoldersResponse};
 use gossip_cdn_schema::links::link;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 use qrcode::QrCode;
 use qrcode::render::svg;
 
-use crate::auth::MayRead;
-use crate::auth::share_of;
+use crate::auth::{MayRead, share_of};
 use crate::errors::HttpError;
 use crate::links::origin_of;
 

@@ -4,10 +4,8 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Record, WallTime};
-use gossip_cdn_schema::blobs::BlobResponse;
-use gossip_cdn_schema::blobs::Page;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_schema::blobs::{BlobResponse, Page};
+use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{ListQuery, Order, Which};
 use serde::Deserialize;
 

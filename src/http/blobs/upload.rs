@@ -21,22 +21,18 @@ use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_server::body::Body;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::UploadQuota;
 use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
 use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
+use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::auth::{self, MayWrite};
-use crate::body;
 use crate::errors::refuse_upload;
 use crate::links::origin_of;
-use crate::page;
-use crate::syntax::accept;
-use crate::syntax::conditional;
-use crate::syntax::digests;
 use crate::syntax::disposition::clean_name;
+use crate::syntax::{accept, conditional, digests};
+use crate::{body, page};
 
 /// The path of [`put_named`].
 pub(crate) const NAMED: &str = "/{file_name}";

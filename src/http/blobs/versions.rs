@@ -3,12 +3,10 @@
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::{BlobId, Record, Version, WallTime};
-use gossip_cdn_schema::blobs::written;
-use gossip_cdn_schema::blobs::{LiveVersion, Versions};
+use gossip_cdn_schema::blobs::{LiveVersion, Versions, written};
 use gossip_cdn_schema::headers::entity_tag;
 use gossip_cdn_schema::links::link_of;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 
 use crate::errors::HttpError;
 use crate::links::origin_of;

@@ -7,8 +7,7 @@ use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::object::{ObjectError, is_bucket_name};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_schema::keys::split;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 use percent_encoding::percent_decode_str;
 
 /// The key or folder that a request names.

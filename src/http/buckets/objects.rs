@@ -9,16 +9,13 @@ use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::content_policy::ContentPolicy;
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
-use gossip_cdn_service::objects;
+use gossip_cdn_service::{Error, Service, objects};
 
 use crate::auth::{MayDelete, MayWrite};
 use crate::blobs::download::{self, DownloadQuery};
 use crate::blobs::upload::{self, UploadQuery};
 use crate::buckets::keys::KeyPath;
-use crate::errors::HttpError;
-use crate::errors::refuse_upload;
+use crate::errors::{HttpError, refuse_upload};
 use crate::site::{self, FolderQuery};
 
 /// The path of these routes in the OpenAPI description.

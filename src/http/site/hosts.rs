@@ -11,11 +11,10 @@ use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
 
-use crate::auth;
 use crate::blobs::download;
 use crate::buckets::keys::KeyPath;
 use crate::errors::HttpError;
-use crate::page;
+use crate::{auth, page};
 
 /// A request to the name of a bucket.
 pub struct Site<'request> {

@@ -4,8 +4,7 @@ use actix_web::HttpResponse;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_server::page::{Page, Size, Text};
-use gossip_cdn_service::Error;
-use gossip_cdn_service::Service;
+use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
 use crate::buckets::keys::KeyPath;

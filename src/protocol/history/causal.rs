@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
+use early::{Before, Early};
 use serde::{Deserialize, Serialize};
 
 use crate::history::epoch::Epoch;
@@ -39,7 +40,6 @@ use crate::history::message::{Body, Channel, Frontier, MAX_ORIGINS, Message, Mes
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, WallTime};
 use crate::planted::{Bug, is_planted};
-use early::{Before, Early};
 
 /// How often a pending message is retransmitted to voters that have not acknowledged it.
 pub const RETRANSMISSION: Duration = Duration::from_secs(1);

@@ -36,8 +36,11 @@ mod voting;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use coordinating::{Coordinator, Phase};
+use forwarded::Forwarded;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
+pub use steps::{Accepted, Ballot, Batch, Entry, Step, Vote, takes_its_place};
 
 use crate::history::disk::{HistoryChange, Remembered};
 use crate::history::epoch::Epoch;
@@ -47,10 +50,6 @@ use crate::model::calls::PeerCall;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
-
-use coordinating::{Coordinator, Phase};
-use forwarded::Forwarded;
-pub use steps::{Accepted, Ballot, Batch, Entry, Step, Vote, takes_its_place};
 
 /// Most messages of one batch.
 pub const MAX_BATCH: usize = 1024;

@@ -35,6 +35,9 @@ mod voters;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use fence::Speech;
+use forks::Forks;
+use names::MessageNames;
 use rand::rngs::ChaCha8Rng;
 use uuid::Uuid;
 
@@ -56,9 +59,6 @@ use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::first_eight;
 use crate::model::time::{Instant, Now};
-use fence::Speech;
-use forks::Forks;
-use names::MessageNames;
 
 /// How many other nodes a node passes a rumor to.
 pub const FAN_OUT: usize = 4;

@@ -6,6 +6,7 @@ mod parts;
 
 use std::collections::BTreeMap;
 
+pub use parts::Part;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -15,7 +16,6 @@ use crate::history::disk::Founding;
 use crate::history::message::{Message, MessageId};
 use crate::history::ordered::{Ballot, Batch, Step, Vote};
 use crate::model::ids::NodeId;
-pub use parts::Part;
 
 /// Most slots in one call. Nodes learn of others when they compare histories.
 pub const MAX_SLOTS: usize = 8;

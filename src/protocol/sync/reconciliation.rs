@@ -31,6 +31,9 @@ mod serving;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use finding::{Finding, Search, SearchKind};
+pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of, sketches_of};
+
 use crate::io::Counters;
 use crate::model::calls::Target;
 use crate::model::error::StoreError;
@@ -44,9 +47,6 @@ use crate::store::Store;
 use crate::sync::records::Records;
 use crate::sync::rumors::MAX_PUSHED_ON;
 use crate::wire::{self, Answer, RecordsAnswer, RecordsRequest, Request};
-
-use finding::{Finding, Search, SearchKind};
-pub use serving::{BUSY, MAX_SERVED, Served, fill, items_of, records_of, sketches_of};
 
 /// Most calls of one reconciliation: enough for a million items and as many records in pages.
 pub const MAX_CALLS: u32 = 4096;

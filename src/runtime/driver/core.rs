@@ -9,6 +9,7 @@ use gossip_cdn_protocol::io::{Fetch, Refusal, WriteError};
 use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
 use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreError};
+use gossip_cdn_server::clock::Clock;
 use gossip_cdn_store::{Generation, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -17,7 +18,6 @@ use super::changes::Changes;
 use super::event_log::EventLog;
 use super::handle::HistoryPersists;
 use super::persists::{Persists, Writing};
-use gossip_cdn_server::clock::Clock;
 
 /// How long the driver sleeps at most while the core has no deadline.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);

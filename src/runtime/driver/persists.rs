@@ -12,7 +12,8 @@ use std::time::Duration;
 use gossip_cdn_protocol::model::calls::PersistId;
 use gossip_cdn_protocol::{Persist, StoreError};
 use gossip_cdn_store::{Room, Store};
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self};
 use tokio::time::Instant;
 
 use super::Change;

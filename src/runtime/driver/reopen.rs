@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use gossip_cdn_store::Store;
+use tokio::time::Instant;
 
 /// The pause before the second try. Later pauses double.
 const SHORTEST: Duration = Duration::from_secs(1);

@@ -5,11 +5,11 @@
 //! 2. An address from which a member has called is exempt, so an attacker cannot lock out members behind the same NAT
 //!    or proxy.
 
-use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// A guess: many times what a newcomer opens before its first call is answered.

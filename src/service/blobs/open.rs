@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreError};
+use gossip_cdn_runtime::peers::Relay;
 use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -20,7 +21,6 @@ use tokio::time::{Instant, sleep};
 use super::Blobs;
 use super::stream::{self, Source};
 use crate::Error;
-use gossip_cdn_runtime::peers::Relay;
 
 /// How long a reader waits for the first byte of a payload that is not here. A guess: longer than people wait, shorter
 /// than proxies do.
@@ -196,15 +196,14 @@ mod tests {
     use gossip_cdn_protocol::io::RecordChange;
     use gossip_cdn_protocol::model::item::StateHash;
     use gossip_cdn_protocol::{Content, ContentHash, NodeId, Persist, Sha256Digest, Stamp, VectorClock, Version};
-    use uuid::Uuid;
-
+    use gossip_cdn_runtime::driver::{self, Inbox};
     use gossip_cdn_server::tasks::Tasks;
+    use gossip_cdn_store::{INLINE_MAX, Next, Pin, Writer};
+    use uuid::Uuid;
 
     use super::super::Limits;
     use super::*;
     use crate::fixture;
-    use gossip_cdn_runtime::driver::{self, Inbox};
-    use gossip_cdn_store::{INLINE_MAX, Next, Pin, Writer};
 
     /// Blobs in a folder of their own, and a core that never answers. Nothing is committed until the writer runs.
     fn blobs(dir: &std::path::Path) -> (Blobs, Writer, Inbox) {

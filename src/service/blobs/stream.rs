@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use gossip_cdn_runtime::peers::Relay;
+use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_if_cached};
 use tokio::task::spawn_blocking;
 
 use super::buffers::Buffer;
 use super::open::Wanted;
-use gossip_cdn_runtime::peers::Relay;
-use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_if_cached};
 
 /// The first chunk of a body.
 const FIRST_CHUNK: u64 = 64 << 10;

@@ -112,10 +112,9 @@ mod tests {
     use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
 
     use super::*;
-    use crate::Store;
     use crate::fixture::{Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write};
     use crate::journal::CAPACITY;
-    use crate::{Pace, Scrubber};
+    use crate::{Pace, Scrubber, Store};
 
     /// A store on a disk that fails as planned, and the writes that it acknowledged.
     struct Tried {

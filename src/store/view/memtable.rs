@@ -6,10 +6,9 @@
 //! 1. A reader sees the newest row of each key among the commits before its snapshot.
 //! 2. A deletion is stored as a tombstone, because the tables may still have the row.
 
-use std::array;
 use std::cmp::Reverse;
-use std::iter;
 use std::ops::Bound;
+use std::{array, iter};
 
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;

@@ -3,11 +3,11 @@
 mod keys;
 mod network;
 
+use network::{Disk, Net, founded};
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 
 use super::*;
-use network::{Disk, Net, founded};
 
 #[test]
 fn all_nodes_join_a_founder_and_become_voters() {
