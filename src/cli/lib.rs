@@ -131,7 +131,8 @@ struct Connection {
     /// Base URL of the node to connect to
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE", default_value = "http://127.0.0.1:7701")]
     node: NodeUrl,
-    /// Token for that node: one that `gossip-cdn token` printed, or the content of its admin-token or --write-token file
+    /// Token for that node: one that `gossip-cdn token` printed, or the content of its admin-token or --write-token
+    /// file
     #[arg(long, value_name = "TOKEN", env = "GOSSIP_CDN_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }

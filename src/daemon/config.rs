@@ -315,8 +315,8 @@ impl NodeConfig {
         }
     }
 
-    /// The settings of the public routes. `advertised` is the base URL under which other nodes reach this one; `closed`: it
-    /// belongs to a closed network.
+    /// The settings of the public routes. `advertised` is the base URL under which other nodes reach this one;
+    /// `closed`: it belongs to a closed network.
     pub fn http_settings(&self, advertised: &str, closed: bool, admin_token: AdminToken) -> Settings {
         Settings {
             address: advertised.into(),

@@ -347,7 +347,8 @@ async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, S
     Ok(best.transpose().map_err(StartError::Config)?.map(Enrolment::Invited))
 }
 
-/// Refuses an invitation that cannot be read, unless the node has joined already, and warns if the node needs a new one.
+/// Refuses an invitation that cannot be read, unless the node has joined already, and warns if the node needs a new
+/// one.
 fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let Some(node_credentials) = &identity.node_credentials else {
         return config.join.clone().transpose().map(|_| ()).map_err(|fault| StartError::Config(fault.to_string()));
@@ -470,8 +471,8 @@ fn serve(
     Ok((handle, streams))
 }
 
-/// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes offer
-/// to take a key in place of a certificate.
+/// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes
+/// offer to take a key in place of a certificate.
 fn tls(for_nodes: ServerConfig, peers: Data<PeerContext>, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
     let for_nodes = Arc::new(for_nodes);
     Arc::new(move |hello: &ClientHello<'_>, from| {

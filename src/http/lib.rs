@@ -85,8 +85,8 @@ impl State {
 /// Shown to a client that asks for a path or a method that does not exist.
 const HINT: &str = "Uploads go to PUT /NAME, PUT /BUCKET/KEY or POST /blobs; /openapi.json describes every path.";
 
-/// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], the [`State`] and
-/// [`endpoints::Ready`] to its data, and [`problem::not_found`] as its default service.
+/// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], the
+/// [`State`] and [`endpoints::Ready`] to its data, and [`problem::not_found`] as its default service.
 pub fn configure(config: &mut ServiceConfig) {
     let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
     mount(&mut routes);

@@ -97,7 +97,8 @@ impl Call {
         }
     }
 
-    /// Checks the rights that an operation needs. It reads with the right on the node, which a public bucket does not give.
+    /// Checks the rights that an operation needs. It reads with the right on the node, which a public bucket does not
+    /// give.
     fn may_do(&self, operation: &str, resource: Resource<'_>) -> Result<Exposure, ApiError> {
         let may_read = || self.may(Right::Read, Resource::Node);
         match operation {

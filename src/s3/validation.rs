@@ -12,7 +12,8 @@ use super::{Call, seconds};
 
 /// Parameters that only S3 clients send.
 const PARAMETERS: [&str; 7] = ["X-Amz-Signature", "AWSAccessKeyId", "list-type", "location", "uploads", "uploadId", "x-id"];
-/// The beginnings of headers that ask for something that a node does not do. A client must not believe that it was done.
+/// The beginnings of headers that ask for something that a node does not do. A client must not believe that it was
+/// done.
 const UNMET: [&str; 4] = ["x-amz-server-side-encryption", "x-amz-copy-source-server-side", "x-amz-object-lock-", "x-amz-write-offset"];
 /// The beginnings of the parameters that a plain write or delete may have, in lower case.
 const PLAIN: [&str; 7] = ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];

@@ -1,4 +1,5 @@
-//! The HTTP server that the node and the bootstrap node share: listening, TLS, request bodies, errors, logs and shutdown.
+//! The HTTP server that the node and the bootstrap node share: listening, TLS, request bodies, errors, logs and
+//! shutdown.
 //!
 //! | module | contents |
 //! |---|---|

@@ -86,9 +86,9 @@ pub type ChooseTls = Arc<dyn Fn(&ClientHello<'_>, Option<SocketAddr>) -> Option<
 /// Serves an application, which each thread makes anew. `greet` sees each connection before its first request. Poll the
 /// result, or spawn it.
 ///
-/// This is `HttpServer` of actix-web, except that plain connections and those by TLS come to one port. Nagle's algorithm
-/// is off: it costs 40 ms for a body in two writes. We handle signals ourselves ([`crate::signals`]), because actix-web
-/// stops at once on Ctrl-C.
+/// This is `HttpServer` of actix-web, except that plain connections and those by TLS come to one port. Nagle's
+/// algorithm is off: it costs 40 ms for a body in two writes. We handle signals ourselves ([`crate::signals`]), because
+/// actix-web stops at once on Ctrl-C.
 pub fn serve<F, I, S, B>(
     listener: TcpListener,
     settings: Settings,

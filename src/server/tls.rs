@@ -193,8 +193,8 @@ impl ClientCertVerifier for AnyNode {
     }
 }
 
-/// The algorithms of ring without the curve P-384. A server that knows it makes clients begin again with it, and it takes
-/// five times as long (findings/rustls-server-asks-again-for-p-384.sh).
+/// The algorithms of ring without the curve P-384. A server that knows it makes clients begin again with it, and it
+/// takes five times as long (findings/rustls-server-asks-again-for-p-384.sh).
 pub fn provider() -> CryptoProvider {
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
     #[expect(deprecated, reason = "the other provider is a large C library; it adds post-quantum key exchange, on which no server insists")]

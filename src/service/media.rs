@@ -28,7 +28,8 @@ const TYPES: [(&str, &str); 6] = [
     ("zst", "application/zstd"),
 ];
 
-/// Extensions of source code for which `mime_guess` has another type: TypeScript (`.ts`) and `go.mod` count as videos there.
+/// Extensions of source code for which `mime_guess` has another type: TypeScript (`.ts`) and `go.mod` count as videos
+/// there.
 const SOURCE_CODE: [&str; 24] = [
     "bat", "csh", "dart", "dot", "latex", "man", "mod", "org", "php", "pl", "pm", "pot", "pub", "scm", "sh", "sql", "srt", "t", "tcl",
     "tex", "texi", "tpl", "ts", "vhd",

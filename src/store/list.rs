@@ -45,8 +45,8 @@ pub enum Which {
 pub struct ListQuery {
     /// The order of the list.
     pub order: Order,
-    /// Only blobs with a word in their file name that begins with this, whatever its case and accents. Needs [`Order::Name`].
-    /// Names that begin with it come first.
+    /// Only blobs with a word in their file name that begins with this, whatever its case and accents. Needs
+    /// [`Order::Name`]. Names that begin with it come first.
     pub name: Option<String>,
     /// The blobs to list. Deleted blobs and conflicts need [`Order::Newest`].
     pub which: Which,

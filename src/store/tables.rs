@@ -76,8 +76,8 @@ tables! {
     0 RECORDS: &[u8; 24] => &[u8], "records_v2";
     /// Live blobs by the stamp of their winner.
     1 NEWEST: &[u8; 24] => (), "live_by_stamp_v1";
-    /// Live blobs by the file name of their winner, and by the words in it: see [`indexes`]. Blobs without a name have the
-    /// empty one.
+    /// Live blobs by the file name of their winner, and by the words in it: see [`indexes`]. Blobs without a name have
+    /// the empty one.
     2 NAMES: &[u8] => (), "live_by_name_v3";
     /// Live blobs by GUID.
     3 IDS: &[u8; 16] => (), "live_by_id_v1";

@@ -165,8 +165,8 @@ impl<'a> Crew<'a> {
         }
     }
 
-    /// The node that failed least; among those, the one with the shortest pause; and among those, the least busy one. If
-    /// none is left, the reason.
+    /// The node that failed least; among those, the one with the shortest pause; and among those, the least busy one.
+    /// If none is left, the reason.
     fn assign(&self) -> Result<Rc<Hand>, Break> {
         let able = self.hands.iter().filter(|hand| hand.out.borrow().is_none());
         if let Some(hand) = able.min_by_key(|hand| (hand.failures.get(), hand.pause.get(), Rc::strong_count(hand))) {

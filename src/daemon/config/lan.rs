@@ -7,8 +7,8 @@ use std::str::FromStr;
 /// nodes.
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 77, 1), 7799);
 
-/// The value of `--lan`: nothing or `true`, `false`, or a group or broadcast address with its port. `None` if heartbeats
-/// are off.
+/// The value of `--lan`: nothing or `true`, `false`, or a group or broadcast address with its port. `None` if
+/// heartbeats are off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LanSetting(pub Option<SocketAddrV4>);
 

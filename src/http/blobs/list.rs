@@ -24,8 +24,8 @@ const MAX_LIMIT: usize = 1000;
 pub(crate) struct ListParams {
     /// `newest` (first), `name` or `id`; by default newest, or name if `name` is given.
     order: Option<String>,
-    /// Only blobs with a word in their file name that begins with this, in upper or lower case. Names that begin with it
-    /// come first.
+    /// Only blobs with a word in their file name that begins with this, in upper or lower case. Names that begin with
+    /// it come first.
     name: Option<String>,
     /// The cursor from the page before.
     after: Option<String>,

@@ -1,6 +1,7 @@
 //! Streams a folder as an uncompressed zip archive.
 //!
-//! 1. Memory grows with the number of files, because the central directory repeats their names, but not with their sizes.
+//! 1. Memory grows with the number of files, because the central directory repeats their names, but not with their
+//!    sizes.
 //! 2. If a payload cannot be read, the connection closes before the central directory. So no program mistakes a
 //!    truncated archive for a complete one.
 //! 3. Each file is one complete version. A file that is deleted before it is reached is left out.

@@ -1,7 +1,8 @@
 //! Parses the precondition headers and entity tags of the native API (RFC 9110 section 13).
 //!
 //! 1. An entity tag is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. Any other tag is valid, but matches nothing.
-//! 2. `If-Match` and `If-Range` use strong comparison, so a weak tag never matches. `If-None-Match` uses weak comparison.
+//! 2. `If-Match` and `If-Range` use strong comparison, so a weak tag never matches. `If-None-Match` uses weak
+//!    comparison.
 //! 3. A write with malformed tags gets 400. For a read, malformed tags match nothing. A malformed date is ignored.
 //!
 //! A write with a precondition is a compare-and-swap that the voters decide by consensus, so no other conditional write

@@ -131,7 +131,8 @@ impl Handle {
         self.alone.load(Ordering::Relaxed) || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
     }
 
-    /// Waits for a second durable copy of a version. Returns false if a live node would keep one, but none confirmed it.
+    /// Waits for a second durable copy of a version. Returns false if a live node would keep one, but none confirmed
+    /// it.
     pub async fn replicate(&self, blob: BlobId, version: VersionId) -> bool {
         self.alone.load(Ordering::Relaxed) || self.command(Command::Replicate(blob, version)).await == Ok(Reply::Replicated(true))
     }

@@ -51,7 +51,8 @@ impl Throttle {
         }
     }
 
-    /// Fetches a part of that many bytes, and counts it. A part that fails does not count, because its size may be a lie.
+    /// Fetches a part of that many bytes, and counts it. A part that fails does not count, because its size may be a
+    /// lie.
     pub(super) async fn count<E>(&self, bytes: u64, part: impl Future<Output = Result<(), E>>) -> Result<(), E> {
         let Some(rate) = *self.rate.borrow() else { return part.await };
         let worth = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);

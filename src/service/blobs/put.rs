@@ -1,8 +1,9 @@
 //! The upload path: receives payloads, and publishes them.
 //!
 //! `check_size` and `admit` check the size, the free space on the disk and in the network, and the number of running
-//! uploads (admission control). `receive` writes the bytes to the store. The API compares them with the client's digest.
-//! `publish` writes the record and waits until it is durable here, and on as many nodes as the client asked for.
+//! uploads (admission control). `receive` writes the bytes to the store. The API compares them with the client's
+//! digest. `publish` writes the record and waits until it is durable here, and on as many nodes as the client asked
+//! for.
 //!
 //! 1. A payload is published only when all of it is here, durable or queued for the disk. An aborted upload leaves
 //!    nothing behind.
