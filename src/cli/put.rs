@@ -369,7 +369,7 @@ async fn finish(
         return Err(client::refusal(response).await);
     }
     let body =
-        client::collect(response).await.map_err(|cut| CommandError::Failed(format!("stored, but the link did not arrive: {cut}")))?;
+        client::collect(response).await.map_err(|cut| CommandError::Failed(format!("stored, but reading the link failed: {cut}")))?;
     let stored: Stored = client.parse(&body)?;
     if reading.await.ok() != Some(stored.blake3) {
         return Err(CommandError::Failed(format!(

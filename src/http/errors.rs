@@ -105,7 +105,7 @@ pub(crate) fn of_adoption(error: AdoptError, id: uuid::Uuid) -> Error {
     match error {
         AdoptError::Unknown | AdoptError::Current => Error::NotFound(
             "unknown-history",
-            format!("This node has met no node of the history {id}; `apart` in /status lists the histories that it has met."),
+            format!("This node knows no member of the history {id}. The field `apart` in /status lists the other histories."),
         ),
         AdoptError::Left => Error::Conflict(
             "left-history",

@@ -272,7 +272,7 @@ pub(crate) async fn one(id: Path<String>, service: Data<Service>) -> Result<Http
 #[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `apart` in /status")), responses(
     (status = 204, description = "The node belongs to the history, durably"),
     (status = 400, description = "Not the id of a history", content_type = "application/problem+json"),
-    (status = 404, description = "This node has met no node of that history", content_type = "application/problem+json"),
+    (status = 404, description = "This node knows no member of that history", content_type = "application/problem+json"),
     (status = 409, description = "The node left that history before", content_type = "application/problem+json")))]
 #[put("/messages/history/{id}")]
 pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {

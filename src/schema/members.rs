@@ -59,6 +59,6 @@ pub struct InvitationResponse {
 /// The key of an owner.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct KeyBackup {
-    /// A node that starts with `--join` and this text has the key. It never ends; keep it secret.
+    /// A node that starts with `--join` and this text has the key. It never expires; keep it secret.
     pub key: String,
 }

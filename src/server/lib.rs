@@ -4,15 +4,15 @@
 //! | module | contents |
 //! |---|---|
 //! | [`problem`] | every error as `application/problem+json` |
-//! | [`request`] | request ids, the line in the log, `HEAD` for routes that know only `GET` |
+//! | [`request`] | request ids, the access log, `HEAD` for routes that define only `GET` |
 //! | [`guard`] | which hosts and origins may call us from a browser |
 //! | [`admin_token`] | the credential in a node's data folder |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
-//! | [`page`], [`assets`] | the frame of a page, what it may do, and its files |
+//! | [`page`], [`assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
 //! | [`events`] | live changes, as server-sent events |
 //! | [`exposition`] | metrics, in the text format that the client asks for |
-//! | [`serve`], [`stream`] | listening, and the HTTP server; its connections, plain or by TLS |
-//! | [`tls`], [`certificate`] | the keys with which nodes know each other; the certificate for browsers |
+//! | [`serve`], [`stream`] | the listener and the HTTP server; its plain and TLS connections |
+//! | [`tls`], [`certificate`] | mutual TLS between nodes; the certificate for browsers |
 //! | [`tasks`] | work that must finish even if its request does not |
 //! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
 //! | [`transport`] | whether a client is local, and whether its request was encrypted |
@@ -22,7 +22,7 @@
 //!
 //! # How an application is put together
 //!
-//! Middlewares run from the last `wrap` to the first, so the one that renders problems comes last:
+//! The last `wrap` is the outermost middleware. The one that renders errors must see all of them, so it is added last:
 //!
 //! ```
 //! use actix_web::{App, middleware::from_fn, web};

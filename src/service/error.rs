@@ -328,7 +328,7 @@ impl From<WriteError> for Error {
                 bad("history-too-long", "Too many nodes have written this blob for one vector clock; write under another id.")
             }
             WriteError::OtherOwner => {
-                Self::OtherOwner("This GUID names another owner, and only that owner's nodes can replace or delete it.")
+                Self::OtherOwner("This GUID belongs to another owner, and only that owner's nodes can replace or delete it.")
             }
             WriteError::KeyTaken => Self::KeyTaken,
             WriteError::Store(error) => Self::Store(error),

@@ -2,8 +2,9 @@
 //!
 //! 1. The parts are removed only after the object is durable. After a crash the client can complete the upload again.
 //! 2. A completion continues if the client disconnects. A repeated request waits for it.
-//! 3. The object records the id of its upload, so a repeated request succeeds for as long as that object is the winner.
-//!    It still waits for the second copy, which the earlier request may not have got.
+//! 3. Completion is idempotent: the object records the id of its upload, so a retry succeeds as long as that object is
+//!    the current version of its key. The retry still waits for a second node to store a copy, because the first
+//!    request may have ended before that happened.
 //!
 //! An upload that receives no part for a week is removed by [`crate::jobs`].
 

@@ -17,7 +17,7 @@ use crate::errors::HttpError;
 ///
 /// The node asks living members for their `/status`: at most 32 in two seconds, those asked longest ago first.
 /// `reported` tells when each one answered.
-#[utoipa::path(tag = "node", responses((status = 200, description = "The members, and who exchanged with this node in the last minute", body = Map)))]
+#[utoipa::path(tag = "node", responses((status = 200, description = "The members, and which ones this node gossiped with in the last minute", body = Map)))]
 #[get("/network")]
 pub(crate) async fn network(service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
     let members = service.driver.members().await?;

@@ -1,9 +1,9 @@
-//! Decides the conditional writes that the history delivers.
+//! Decides whether a conditional write succeeds, when its message is delivered from the replicated log (the history).
 //!
-//! 1. A decision, its version and the delivery of its message are written in one persist, so no message is decided
-//!    twice.
-//! 2. Decisions come only from the history. Gossip may bring the resulting version earlier, but only from a trusted
-//!    node.
+//! 1. The decision, the new version and the fact that the message was delivered are persisted atomically, so no message
+//!    is decided twice.
+//! 2. Only the log determines a decision. The resulting version may arrive earlier by gossip, but is then accepted only
+//!    from a trusted node.
 
 use super::write::ConditionalWrite;
 use super::{Cas, Context, Effect};

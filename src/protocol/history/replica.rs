@@ -1,4 +1,5 @@
-//! One node's replica of the history: both channels and their supporting state machines, behind one interface.
+//! One node's replica of the message history (the replicated log): the causal channel, the ordered channel and their
+//! supporting state machines, behind one interface.
 //!
 //! | state machine | responsibility |
 //! |---|---|
@@ -9,18 +10,20 @@
 //! | `Reconfiguration` | changes the set of voters |
 //! | `Forks` | detects peers whose log has diverged |
 //!
+//! There is no log compaction: every node keeps the whole history.
+//!
 //! Invariants:
 //!
 //! 1. A node exchanges no messages or slots with nodes of another history.
 //! 2. A node that belongs to no history stores its clients' messages, and sends them after it joins one.
-//! 3. A node switches to another history only if it knows of nothing decided or delivered in its own, or on an
-//!    operator's command.
+//! 3. A node switches to another history only on an operator's command, or if, as far as it knows, nothing has been
+//!    decided or delivered in its current one.
 //! 4. After startup a node is fenced until it has caught up: it does not vote, and it withholds its clients' messages.
 //!    See `fence`.
-//! 5. The consequences of a change to the durable state wait until the change is on disk. Persists are reported in
-//!    order.
-//! 6. A client learns its message's position before the delivery is durable only if the slot's batch is on disk. After
-//!    a crash, causal messages are delivered after that slot.
+//! 5. An action that depends on a change to the durable state waits until that change is on disk. Disk writes are
+//!    reported as complete in the order in which they were requested.
+//! 6. A client may be told its message's position before the delivery is durable, but only if the slot's batch is
+//!    already on disk. After a crash, that slot is delivered before any causal messages.
 
 mod catching_up;
 mod fence;

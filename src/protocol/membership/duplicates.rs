@@ -4,18 +4,20 @@
 //! node claim that it has seen all earlier writes under its id, so its writes would supersede versions that it never
 //! saw. The remedy is the same as with `--restored`: keep the blobs and generate a new key.
 //!
-//! 1. Stamps and incarnations leave a node only after they are durable, and its address is fixed while the process
-//!    runs. So each of the following is evidence: a record with a stamp of this node that its store does not know; a
-//!    claim with a higher incarnation than its own; a claim that it is at another address in this run; a message,
-//!    ballot or vote of its own that it does not remember. A crash, a move or a false declaration of death produces
-//!    none of these.
-//! 2. Claims about earlier runs are not evidence, because the node may have restarted at another address.
-//! 3. A new key is known only to the node that generates it. So each of two nodes with one key replaces it at most
+//! 1. A node sends its timestamps and incarnation numbers only after they are durable, and its address is fixed while
+//!    the process runs. So each of the following is evidence of a duplicate: a record with a timestamp of this node
+//!    that its store does not know; a membership entry (claim) for this node with a higher incarnation than its own; a
+//!    claim that places it at another address since it last started; a message, ballot or vote of its own that it does
+//!    not remember. A crash, a change of address or being falsely declared dead produces none of these.
+//! 2. Claims from before the node last started are not evidence, because it may have restarted at another address.
+//! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most
 //!    once.
-//! 4. A node believes such evidence only until [`DOUBT`] after a peer first answered it in this run. After that it
-//!    refutes the claim with a higher incarnation, so the copy that started later is the one that yields. An open
-//!    network signs nothing, so a malicious peer can make a node that has just started replace its key.
-//! 5. A key that was generated in this run cannot belong to another node. The node keeps it, whatever peers claim.
+//! 4. A node accepts such evidence only shortly after startup: until [`DOUBT`] has passed since a peer first answered
+//!    it. Later it refutes the claim with a higher incarnation, so the copy that started last is the one that replaces
+//!    its key. In an open network nothing is signed, so a malicious peer can make a node that has just started replace
+//!    its key.
+//! 5. A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
+//!    peers claim.
 
 use std::time::Duration;
 

@@ -1,28 +1,30 @@
 //! The transfer scheduler: decides which payload to fetch from which peer, and when.
 //!
-//! Rumors carry records, never payloads. When a node learns of a version whose bytes it lacks, it queues a **want**.
+//! Gossip carries records, never payloads. When a node learns of a version whose bytes it lacks, it queues a **want**:
+//! a pending download. There is one want per payload, so concurrent cache misses share one download (request
+//! coalescing, or single flight). A **holder** is a peer that has the payload.
 //!
-//! 1. A payload is fetched by one transfer at a time. A payload of [`PARALLEL_FROM`] bytes or more is fetched from up
-//!    to [`MAX_HOLDERS`] holders in parallel, and the shell divides the bytes between them
-//!    ([`crate::placement::parts`]). The first transfer that reports the payload complete ends the want. If one holder
-//!    fails, the other transfers continue.
+//! 1. A small payload is fetched from one holder at a time. A payload of [`PARALLEL_FROM`] bytes or more is fetched
+//!    from up to [`MAX_HOLDERS`] holders in parallel, and the runtime divides the bytes between them
+//!    ([`crate::placement::parts`]). The want ends as soon as one transfer reports that the payload is complete. If one
+//!    holder fails, the other transfers continue.
 //! 2. Flow control limits the bytes in flight, per peer and in total, so that throughput is not bound to one payload
 //!    per round trip. Each [`Lane`] has its own limits, so long transfers do not delay short ones. A want whose holders
-//!    are all busy waits for a transfer to end. An additional holder is sought [`WIDENING`] after the previous one,
-//!    once all wants that are due have been served.
+//!    are all busy waits for a transfer to end. A parallel download adds one holder every [`WIDENING`], but only after
+//!    all other wants that are due have been served.
 //! 3. A want ends when the bytes have arrived or no record references them. Until then it is retried, with a backoff
 //!    that ends early when an absent holder returns. At most [`MAX_WANTS`] are in memory, and the queue is refilled
 //!    from the store when it [runs low](Transfers::is_short). Wants in backoff are evicted first, so unavailable
 //!    payloads do not block others.
-//! 4. Small payloads are batched into one call. A peer that is not known to hold anything is asked for every payload
-//!    that has no likelier holder left.
+//! 4. Small payloads are batched into one call. The batch may include a payload that the peer is not known to hold, if
+//!    that payload has no likely holder left to try.
 //! 5. A payload for which a client waits has priority, and other peers are tried when its known holders are busy.
 //! 6. If records disagree about a payload's size, one of them is false. Each size is tried in turn.
 //! 7. A large payload that only repair needs is **throttled** to the repair rate. At most [`MAX_THROTTLED`] such
 //!    transfers run at once, each from a different peer, and never all for one payload. The throttle is lifted if a
 //!    reader or an upload needs the payload too.
-//! 8. A repair keeps its scheduled start time. Repairs leave a quarter of the queue free, and are evicted only when
-//!    other wants have filled that quarter.
+//! 8. A repair does not start before its scheduled time. Repairs may fill only three quarters of the queue, and are
+//!    evicted from it only when other wants have filled the rest.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;
