@@ -12,7 +12,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use gossip_cdn_protocol::object::HEADERS;
+use gossip_cdn_protocol::model::object::HEADERS;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
