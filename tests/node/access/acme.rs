@@ -1,0 +1,128 @@
+//! A node gets its certificate from a real ACME server: Pebble, on this machine, with a name server of its own.
+
+use std::fs::{self, File};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use gossip_cdn_cluster::{Server, eventually, node_binary, send};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::access::tls::{certify, curl};
+
+const NAME: &str = "cdn.example.test";
+
+/// An authority, and the folder of a node that asks it.
+struct Authority {
+    folder: TempDir,
+    processes: [Child; 2],
+    directory: String,
+    /// The port at which it checks a name, in the place of 443.
+    checked: u16,
+}
+
+impl Authority {
+    /// Starts one whose certificates last that many seconds.
+    fn start(seconds: u64) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let [certificate, key, config, root] = ["own.pem", "own.key", "pebble.json", "root.pem"].map(|name| folder.path().join(name));
+        certify(&certificate, &key);
+        // Pebble does not tell which port it got for 0.
+        let [acme, management, names, checked] =
+            [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap()).map(|free| free.local_addr().unwrap());
+        let settings = json!({"pebble": {
+            "listenAddress": acme, "managementListenAddress": management, "certificate": certificate, "privateKey": key,
+            "tlsPort": checked.port(), "certificateValidityPeriod": seconds,
+        }});
+        fs::write(&config, settings.to_string()).unwrap();
+        let (mut resolver, mut pebble) = (Command::new("pebble-challtestsrv"), Command::new("pebble"));
+        resolver.args(["-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01=", "-management=127.0.0.1:0", &format!("-dns01={names}")]);
+        pebble.args(["-strict", &format!("-dnsserver={names}"), "-config"]).arg(config);
+        pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
+        let processes = [resolver, pebble].map(|mut command| command.stdout(Stdio::null()).spawn().expect("tests/run installs pebble"));
+        let authority = Self { folder, processes, directory: format!("https://localhost:{}/dir", acme.port()), checked: checked.port() };
+        eventually("the authority listens", || [acme, management, names].iter().all(|address| TcpStream::connect(address).is_ok()));
+        fs::write(root, curl(&certificate, &[&format!("https://localhost:{}/roots/0", management.port())]).unwrap()).unwrap();
+        authority
+    }
+
+    fn stop(&mut self) {
+        for process in &mut self.processes {
+            drop(process.kill());
+            drop(process.wait());
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Starts the node at that port, with an empty log.
+    fn node(&self, port: u16) -> Server {
+        let mut command = Command::new(node_binary());
+        command.args(["node", "--no-bootstrap", "--log", "info", "--listen", &format!("127.0.0.1:{port}")]);
+        command.args(["--tls-name", NAME, "--acme-directory", &self.directory, "--data"]).arg(self.path("data"));
+        Server::start(command.env("SSL_CERT_FILE", self.path("own.pem")).stderr(File::create(self.path("log")).unwrap()))
+    }
+
+    fn has_logged(&self, text: &str) -> bool {
+        fs::read_to_string(self.path("log")).unwrap().contains(text)
+    }
+
+    /// The certificates that the node shows; `None` unless a client that trusts this authority is served.
+    fn shown(&self, node: &Server) -> Option<String> {
+        let (to, url) = (format!("::{}", node.authority()), format!("https://{NAME}/status"));
+        curl(&self.path("root.pem"), &["--fail", "--noproxy", "*", "--connect-to", &to, "-o", "/dev/null", "-w", "%{certs}", &url])
+    }
+}
+
+impl Drop for Authority {
+    #[expect(clippy::print_stderr, reason = "a test that fails shows the log of the authority")]
+    fn drop(&mut self) {
+        self.stop();
+        eprintln!("{}", fs::read_to_string(self.path("log")).unwrap_or_default());
+    }
+}
+
+#[test]
+fn a_node_gets_a_certificate_replaces_a_damaged_one_and_restarts_without_the_authority() {
+    let mut authority = Authority::start(90 * 24 * 3600);
+    let certified = || {
+        let node = authority.node(authority.checked);
+        eventually("it has a certificate", || authority.has_logged("got a certificate"));
+        authority.shown(&node).unwrap()
+    };
+    let first = certified();
+    let kept = fs::read_dir(authority.path("data/acme")).unwrap().next().unwrap().unwrap().path().join(format!("{NAME}.pem"));
+    assert_eq!(kept.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    fs::write(kept, "damaged").unwrap();
+    let second = certified();
+    assert_ne!(first, second);
+    authority.stop();
+    assert_eq!(authority.shown(&authority.node(0)), Some(second));
+    assert!(!authority.has_logged("requesting a certificate"));
+}
+
+#[test]
+fn a_certificate_is_renewed_while_the_node_runs() {
+    let authority = Authority::start(12);
+    let node = authority.node(authority.checked);
+    let mut seen = std::collections::BTreeSet::new();
+    eventually("clients have seen two valid certificates", || {
+        seen.extend(authority.shown(&node));
+        seen.len() == 2
+    });
+}
+
+#[test]
+fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
+    let mut authority = Authority::start(3600);
+    for remedy in ["port 443 of that name must reach this node", "this machine trusts and can reach the certificate authority"] {
+        let node = authority.node(0);
+        eventually(remedy, || authority.has_logged(remedy));
+        assert_eq!((authority.shown(&node), send("GET", &format!("{}/status", node.url), &[], None).status), (None, 200));
+        authority.stop();
+    }
+}

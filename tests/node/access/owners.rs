@@ -1,0 +1,69 @@
+//! Several owners in one closed network, and keys that are replaced or lost.
+
+use gossip_cdn_cluster::{Node, alive, eventually};
+
+use crate::access::closed::{join, run, states};
+
+fn voters(node: &Node) -> usize {
+    node.status()["epoch"]["voters"].as_array().unwrap().len()
+}
+
+#[test]
+fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_all_of_them() {
+    let founder = Node::start(&["--closed"]);
+    let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
+    eventually("the guest is in", || alive(&ada) == 2);
+    let printed = run(&ada, &["invite", "--nodes", "2"]);
+    let second = join(&printed);
+    let (ours, hers) = (founder.upload("a.txt", b"ours"), second.upload("b.txt", b"hers"));
+    eventually("each has the other's blob", || founder.get(&hers).body == b"hers" && second.get(&ours).body == b"ours");
+    assert_eq!(run(&founder, &["members"]).lines().filter(|line| line.ends_with("ada")).count(), 2);
+    for refused in [ada.put_with(&ours, &[], b"mine"), second.delete(&ours), founder.delete(&hers)] {
+        assert!(refused.problem(403).contains("another owner"));
+    }
+    assert!(ada.as_admin("POST", "/invitations?owner=bob").problem(403).contains("founder"));
+    assert!(ada.as_admin("POST", &format!("/members/{}/expel", founder.id())).problem(403).contains("founder"));
+    assert!(founder.as_admin("POST", "/invitations?owner=ada").problem(400).contains("already"));
+    run(&second, &["say", "hello", "--wait"]);
+    eventually("her message is delivered", || run(&founder, &["history"]).contains("hello"));
+    assert_eq!(voters(&founder), 1);
+
+    run(&founder, &["expel", "ada"]);
+    let late = join(&printed);
+    assert_eq!(states(&founder), ["alive", "expelled", "expelled"]);
+    let knows = |node: &Node| node.status()["refused"].as_str().is_some_and(|why| why.contains("expelled"));
+    eventually("all her nodes know", || [&ada, &second, &late].into_iter().all(knows));
+    assert_eq!(founder.delete(&hers).status, 204);
+}
+
+#[test]
+fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
+    let mut founder = Node::start(&["--closed"]);
+    let mut ada = join(&run(&founder, &["invite", "--owner", "ada", "--vote"]));
+    eventually("both vote", || voters(&founder) == 2 && voters(&ada) == 2);
+    let before = |node: &Node| (node.status()["id"].clone(), node.status()["epoch"]["voters"].clone());
+    let (blob, was) = (ada.upload("a.txt", b"old key"), [before(&founder), before(&ada)]);
+    founder.server.kill();
+    ada.server.kill();
+    founder.restart_with(&["--new-key"]);
+    ada.restart_with(&["--new-key"]);
+    eventually("the old signature holds", || founder.get(&blob).body == b"old key");
+    assert_eq!(ada.put_with(&blob, &[], b"new key").status, 200);
+    eventually("the new signature holds", || founder.get(&blob).body == b"new key");
+    run(&ada, &["say", "both vote", "--ordered", "--wait"]);
+    assert_eq!([before(&founder), before(&ada)], was);
+}
+
+#[test]
+fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_the_backup_of_its_key() {
+    let founder = Node::start(&["--closed"]);
+    let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
+    let blob = founder.upload("a.txt", b"precious");
+    eventually("the guest has a copy", || ada.get(&blob).body == b"precious");
+    let (key, lost) = (run(&founder, &["key", "backup"]), founder.id().to_owned());
+    drop(founder);
+    let again = Node::start(&["--join", key.trim()]);
+    eventually("the blob is back", || again.get(&blob).body == b"precious");
+    run(&again, &["expel", &lost]);
+    eventually("the guest knows", || states(&ada) == ["alive", "alive", "expelled"]);
+}

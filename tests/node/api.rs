@@ -1,0 +1,23 @@
+//! The HTTP API of a node: uploads, downloads, listings, buckets and web sites.
+
+mod bad_input;
+mod conditional;
+mod curl;
+mod disposition;
+mod download;
+mod events;
+pub(crate) mod expected;
+mod keys;
+mod links;
+mod lists;
+mod openapi;
+mod page;
+mod ranges;
+mod readers;
+mod replace;
+mod service;
+mod sites;
+mod upload_answers;
+mod upload_names;
+mod uploads;
+mod writers;

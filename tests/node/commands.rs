@@ -1,0 +1,7 @@
+//! The command line, run against real nodes.
+
+pub(crate) mod cli;
+mod cli_buckets;
+mod cli_messages;
+mod demo;
+pub(crate) mod middleman;

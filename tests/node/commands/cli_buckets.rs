@@ -1,0 +1,51 @@
+//! Buckets on the command line.
+
+use gossip_cdn_cluster::Node;
+
+use crate::access::closed::{ELSEWHERE, run};
+use crate::access::tokens::{failure, token};
+
+#[test]
+fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
+    let (node, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
+    let (path, write) = (folder.path().to_str().unwrap(), |name, text| std::fs::write(folder.path().join(name), text).unwrap());
+    std::fs::create_dir(folder.path().join("css")).unwrap();
+    for (name, text) in [("index.html", "one"), ("css/a b?.css", "p {}"), ("empty", ""), (".env", "secret")] {
+        write(name, text);
+    }
+    let put = |flags: &[&str]| run(&node, &[&["put", path, "--to", "site/v1"], flags].concat());
+    assert_eq!(put(&["--token", &token(&node, &["--may", "write"])]), node.url("/site/v1/\n"));
+    let versions = || ["/site/v1/css/a%20b%3F.css", "/site/v1/empty"].map(|path| node.get(path).header("version").to_owned());
+    let before = versions();
+    write("index.html", "two");
+    put(&["--public"]);
+    assert_eq!((&*node.get_with("/site/v1/", &[ELSEWHERE]).text(), versions()), ("two", before));
+    node.get("/site/v1/.env").problem(404);
+    assert!(failure(&node, &["put", path, path, "--to", "site"]).contains("two files"));
+
+    let link = run(&node, &["put", &format!("{path}/index.html"), "--name", "a.txt", "--to", "site/blobs"]);
+    assert_eq!(link, node.url("/site/blobs/a.txt\n"));
+    run(&node, &["get", link.trim(), "-o", path]);
+    assert_eq!(std::fs::read(folder.path().join("a.txt")).unwrap(), b"two");
+    assert!(run(&node, &["versions", link.trim()]).contains("site/blobs/a.txt"));
+    run(&node, &["rm", link.trim()]);
+    assert!(failure(&node, &["get", link.trim()]).contains("410"));
+}
+
+#[test]
+fn buckets_are_made_listed_and_removed() {
+    let node = Node::alone();
+    let bucket = |line: &str| {
+        let printed = run(&node, &format!("bucket {line}").split(' ').collect::<Vec<_>>());
+        printed.lines().map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    assert_eq!(bucket("make files"), [node.url("/files/")]);
+    for key in ["a/1", "a/b/2", "ab", "c"] {
+        node.put(&format!("/files/{key}"), b"x");
+    }
+    assert_eq!([bucket("ls"), bucket("ls files/a")].concat(), ["files", "a/b/", "a/1"]);
+    assert!(failure(&node, &["bucket", "rm", "files"]).contains("not empty"));
+    assert_eq!([bucket("rm files/a -r"), bucket("rm files/c"), bucket("ls files -r")].concat(), ["ab"]);
+    assert!([bucket("rm files -r"), bucket("ls")].concat().is_empty());
+    assert!(failure(&node, &["bucket", "public", "files"]).contains("no bucket"));
+}

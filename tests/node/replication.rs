@@ -1,0 +1,14 @@
+//! Several nodes together: membership, gossip, transfers, placement and consensus.
+
+pub(crate) mod fake_peer;
+mod faults;
+mod forget;
+mod gossip;
+mod identity;
+mod lan;
+mod locks;
+mod messages;
+mod network;
+mod placement;
+mod second_copy;
+mod transfers;

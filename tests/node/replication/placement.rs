@@ -1,0 +1,106 @@
+//! Only some nodes keep each blob, and all of them serve it.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+
+use gossip_cdn_cluster::{Network, Node, eventually, node_binary, noise};
+
+use crate::access::closed::{join, run};
+
+const MIB: u64 = 1 << 20;
+
+/// Twelve blobs, half of them files, of 1.2 MB together.
+fn upload(node: &Node) -> Vec<(String, Vec<u8>)> {
+    let bodies = (0..12).map(|n| noise(if n % 2 == 0 { 1000 } else { 200_000 }, 2 * n + 1));
+    bodies.map(|body| (node.upload("a.bin", &body), body)).collect()
+}
+
+fn await_copies(network: &Network, copies: u64) {
+    let are_right = || run(&network.nodes[0], &["ls"]).matches(&format!(" {copies} cop")).count() == 12;
+    eventually("every blob has its copies", || network.total("kept") == 12 * copies && network.total("short") == 0 && are_right());
+}
+
+/// The status line that an upload of that size gets without any byte of its body.
+fn answer_to_head(node: &Node, size: u64) -> String {
+    let mut stream = TcpStream::connect(node.server.authority()).unwrap();
+    write!(stream, "PUT /large HTTP/1.1\r\nHost: localhost\r\nContent-Length: {size}\r\n\r\n").unwrap();
+    BufReader::new(stream).lines().next().unwrap().unwrap()
+}
+
+#[test]
+fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them() {
+    let mut network = Network::placed(2, &[64 * MIB; 3]);
+    let blobs = upload(&network.nodes[0]);
+    await_copies(&network, 2);
+    assert!(network.nodes[0].put("/b?copies=3", b"b").problem(400).contains("copies=2"));
+
+    network.nodes.pop().unwrap().server.terminate();
+    eventually("copies are missed", || network.total("short") > 0);
+    assert!(network.nodes.iter().any(|node| run(node, &["doctor"]).contains("too few copies")));
+    assert_eq!(run(&network.nodes[1], &["settings", "away=1s"]).trim(), "copies=2\naway=1s");
+    await_copies(&network, 2);
+
+    let refused = Command::new(node_binary()).args(["drain", "--node", &network.nodes[0].server.url]).output().unwrap();
+    assert!(refused.status.code() == Some(1) && String::from_utf8(refused.stderr).unwrap().contains("settings copies=1"));
+    network.nodes[0].server.kill();
+    network.nodes[0].restart();
+    assert!(network.nodes[0].put("/b", b"b").problem(507).contains("drained"));
+    assert!(answer_to_head(&network.nodes[0], 2 * MIB).starts_with("HTTP/1.1 507"));
+    run(&network.nodes[0], &["settings", "copies=1"]);
+    assert!(run(&network.nodes[0], &["drain"]).contains("can be shut down"));
+    network.nodes[0].server.kill();
+    assert!(blobs.iter().all(|(path, body)| network.nodes[1].get(path).body == *body));
+}
+
+#[test]
+fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
+    let network = Network::placed(1, &[1 << 50, MIB / 2]);
+    let (mut blobs, small, huge) = (upload(&network.nodes[0]), &network.nodes[1], noise(600_000, 99));
+    assert!(small.put("/huge", &huge).problem(507).contains("--space"));
+    blobs.push((network.nodes[0].upload("huge", &huge), huge));
+    network.converge();
+    for (path, body) in &blobs {
+        assert!(small.get(path).body == *body);
+        assert!(small.status()["payload_bytes"].as_u64().unwrap() <= MIB / 2);
+    }
+    for (path, _) in &blobs[..12] {
+        eventually("it is cached", || small.get(path).header("cache-status").ends_with("hit"));
+    }
+    assert_eq!((small.placement("kept"), &small.status()["damage"]["missing"]), (0.into(), &0.into()));
+
+    let path = small.upload("own", &noise(500_000, 101));
+    eventually("the upload has displaced the cache, and moved on", || small.placement("kept") == 0);
+    assert!(network.nodes[0].get(&path).header("cache-status").ends_with("hit"));
+}
+
+#[test]
+fn a_guest_publishes_no_more_than_it_gives_and_changes_no_setting() {
+    let founder = Node::start(&["--closed"]);
+    let mut ada = join(&run(&founder, &["invite", "--owner", "ada"]));
+    ada.server.kill();
+    ada.restart_with(&["--space", "10kB"]);
+    eventually("she has both offers", || ada.placement("nodes").as_array().unwrap().len() == 2);
+    let first = ada.upload("a", &noise(3000, 1));
+    assert!(ada.put("/b", &noise(3000, 3)).problem(507).contains("12000 bytes"));
+    ada.delete(&first);
+    ada.upload("b", &noise(3000, 3));
+    assert!(ada.as_admin("POST", "/-/placement?copies=1").problem(403).contains("founder"));
+}
+
+#[test]
+fn a_repair_pauses_inside_a_blob_but_delays_neither_uploads_nor_readers() {
+    let (mut network, large) = (Network::placed(2, &[64 * MIB, 0, 0]), noise(17_000_000, 1));
+    let path = network.nodes[0].upload("large", &large);
+    network.converge();
+    network.nodes[1].server.kill();
+    // At this rate, the first part of 4 MiB is worth an hour.
+    network.nodes[1].restart_with(&["--bootstrap", &network.bootstrap.url, "--space", "64MiB", "--repair-rate", "1kB"]);
+    let received = || network.nodes[1].status()["transfers"]["payload_bytes_received"].as_u64().unwrap();
+    eventually("the first part has come", || received() > 4 * MIB);
+
+    assert_eq!(network.nodes[0].put("/new?copies=2", &noise(200_000, 3)).status, 201);
+    assert!(received() < 5 * MIB);
+    assert!(network.nodes[1].get(&path).body == large);
+    eventually("the reader has ended the repair", || network.nodes[1].placement("kept") == 2);
+}
