@@ -70,7 +70,7 @@ impl Client {
             let located: Value = self.token.is_none().then(|| self.json("/-/admin-token"))?.await.ok()?;
             let token = AdminToken::read(Path::new(located["file"].as_str()?))?;
             // Connect to the address that was checked: the name may resolve to others too.
-            let address = self.node.addresses().find(|address| token.is_for(*address))?;
+            let address = self.node.addresses().find_map(|address| token.destination(address))?;
             Some(Self::new(format!("http://{address}").parse().ok()?, Some(token.reveal().to_owned())))
         };
         found.await.unwrap_or(self)

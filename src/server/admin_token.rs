@@ -10,7 +10,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -55,12 +55,17 @@ impl AdminToken {
         Some(Self { text: text.trim().to_owned(), address, file: file.to_owned() })
     }
 
-    /// Whether a connection to `address` reaches the node that wrote this token.
-    pub fn is_for(&self, address: SocketAddr) -> bool {
-        let listens_everywhere = self.address.ip().is_unspecified() && self.address.is_ipv4() == address.is_ipv4();
+    /// Where to send this token for a user who asks for the node at `asked`; `None` if that is not its node.
+    pub fn destination(&self, asked: SocketAddr) -> Option<SocketAddr> {
         // Only an address of this machine can be bound.
-        let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
-        address == self.address || listens_everywhere && address.port() == self.address.port() && is_local()
+        let is_local = || UdpSocket::bind((asked.ip(), 0)).is_ok();
+        let is_own = self.address.ip().is_unspecified() && asked.port() == self.address.port() && is_local();
+        match (self.address, asked) {
+            // Whether `[::]` covers IPv4 depends on the system, so another process may have that port.
+            (SocketAddr::V6(_), SocketAddr::V4(_)) => is_own.then(|| (Ipv6Addr::LOCALHOST, asked.port()).into()),
+            (SocketAddr::V4(_), SocketAddr::V6(_)) => None,
+            _ => (is_own || asked == self.address).then_some(asked),
+        }
     }
 
     /// The text that a client sends as a bearer token.
@@ -86,8 +91,11 @@ mod tests {
 
     #[test]
     fn a_token_is_only_for_the_address_of_its_node() {
-        let is_for =
-            |listens: &str, asked: &str| AdminToken::new(Path::new("."), listens.parse().unwrap()).unwrap().is_for(asked.parse().unwrap());
+        let destination = |listens: &str, asked: &str| {
+            AdminToken::new(Path::new("."), listens.parse().unwrap()).unwrap().destination(asked.parse().unwrap()).map(|to| to.to_string())
+        };
+        assert_eq!(destination("[::]:7701", "127.0.0.1:7701").as_deref(), Some("[::1]:7701"));
+        let is_for = |listens, asked| destination(listens, asked).inspect(|to| assert_eq!(to, asked)).is_some();
         assert!(is_for("127.0.0.1:7701", "127.0.0.1:7701") && is_for("0.0.0.0:7701", "127.0.0.1:7701"));
         for other in ["127.0.0.1:7702", "127.0.0.2:7701", "[::1]:7701"] {
             assert!(!is_for("127.0.0.1:7701", other), "{other}");
