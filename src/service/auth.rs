@@ -124,11 +124,11 @@ impl Service {
         match principal {
             _ if settings.is_read_freely() && (right == Right::Read || is_unguarded) => Ok(()),
             Principal::Root => Ok(()),
-            Principal::KeyPair => (!is_admin).then_some(()).ok_or(Denial::Lacks(right)),
+            Principal::KeyPair => (!is_admin).then_some(()).ok_or(Denial::NoToken(right)),
             Principal::Granted { grant, .. } if !grant.rights.allow(right) => Err(Denial::Lacks(right)),
             Principal::Granted { is_trusted, .. } => (*is_trusted || !is_admin).then_some(()).ok_or(Denial::AdminElsewhere),
             Principal::Rejected(denial) => Err(*denial),
-            _ if !settings.closed => Err(Denial::WriteToken { wrong: false }),
+            _ if !settings.closed && !is_admin => Err(Denial::WriteToken { wrong: false }),
             Principal::Local if is_unguarded && settings.public_url.is_none() => Ok(()),
             Principal::Local | Principal::Anonymous | Principal::Link(_) => Err(Denial::NoToken(right)),
         }

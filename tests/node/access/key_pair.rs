@@ -21,7 +21,9 @@ fn strangers_neither_overwrite_nor_delete_in_any_kind_of_network() {
             ask(&node, wrong, "DELETE", "/backups/k").problem(401);
         }
         assert_eq!(node.get_with("/backups/k", &[BASIC]).text(), "kept");
-        assert!([401, 403].contains(&send("POST", &node.url("/scrub"), &[BASIC], Some(b"")).status), "the pair has no admin right");
+        for credential in [&[BASIC][..], &[]] {
+            assert!(send("POST", &node.url("/scrub"), credential, Some(b"")).problem(401).contains("admin-token"));
+        }
         run(&node, &["rm", &node.url("/backups/k"), "--token", "admin:long-secret"]);
     }
 }
