@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use gossip_cdn_protocol::model::grant::{Grant, Invalid, Share, SignedGrant};
+use gossip_cdn_protocol::model::grant::{Grant, GrantId, Invalid, Share, SignedGrant};
 use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::{BlobId, NodeId, PublicKey};
 use gossip_cdn_server::transport::{Transport, is_private};
@@ -20,7 +20,7 @@ const MAX_SIGNATURES: usize = 16_384;
 
 /// What a client sends to prove who it is.
 pub enum Credential<'a> {
-    /// A bearer token. The node's own key pair also works as the token `KEY:SECRET`.
+    /// A bearer token. Any key pair also works as the token `KEY:SECRET`.
     Token(&'a str),
     /// An access key and its secret, as user name and password.
     Password(String, String),
@@ -88,7 +88,9 @@ impl Service {
         if [Some(settings.admin_token.reveal()), settings.write_token.as_deref()].into_iter().flatten().any(|root| is_same(token, root)) {
             return Ok(Principal::Root);
         }
-        if let Some((key, secret)) = token.split_once(':')
+        // The node's own access key may contain a colon.
+        let own = settings.key_pair.as_ref().and_then(|(key, _)| Some((key.as_str(), token.strip_prefix(key)?.strip_prefix(':')?)));
+        if let Some((key, secret)) = own.or_else(|| token.split_once(':'))
             && let Some(principal) = self.of_password(key, secret).await?
         {
             return Ok(principal);
@@ -103,7 +105,7 @@ impl Service {
     async fn of_password(&self, key: &str, secret: &str) -> Result<Option<Principal>, Error> {
         Ok(match self.key_pair(key).await? {
             Some(known) if is_same(secret, &known.secret) => known.principal,
-            None if key.parse::<gossip_cdn_protocol::model::grant::GrantId>().is_err() => None,
+            None if key.parse::<GrantId>().is_err() => None,
             Some(_) | None => Some(self.rejected(Invalid::UnknownPair)),
         })
     }

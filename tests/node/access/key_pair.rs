@@ -41,3 +41,9 @@ fn an_issued_pair_in_the_settings_of_a_node_keeps_its_limits_and_its_revocation(
     run(&node, &["revoke", key]);
     assert!(ask(&node, &pair, "GET", "/blobs").problem(401).contains("revoked"));
 }
+
+#[test]
+fn a_pair_works_as_a_token_even_if_it_contains_colons() {
+    let node = Node::start(&["--no-bootstrap", "--s3-key", "team:app", "--s3-secret", "a:b"]);
+    assert_eq!(["team:app:a:b", "team:app:a"].map(|token| ask(&node, token, "PUT", "/a.txt").status), [201, 401]);
+}
