@@ -30,7 +30,7 @@ impl<S: Source> Source for Watched<S> {
         }
         match self.service.is_valid(grant).await {
             Ok(true) => self.held.take().unwrap_or(Next::Over),
-            Ok(false) => Next::Dropped("Your token has ended: listen again with another one.".to_owned()),
+            Ok(false) => Next::Dropped("Your token has expired or was revoked. Reconnect with a valid token.".to_owned()),
             Err(_) => Next::Over,
         }
     }

@@ -162,7 +162,10 @@ fn a_stream_ends_with_its_token() {
     let (blob, _) = happen();
     for stream in streams {
         let rest = std::io::read_to_string(stream).unwrap();
-        assert!(rest.contains("token has ended") && !rest.contains("news") && !rest.contains(blob.trim_start_matches("/blobs/")), "{rest}");
+        assert!(
+            rest.contains("expired or was revoked") && !rest.contains("news") && !rest.contains(blob.trim_start_matches("/blobs/")),
+            "{rest}"
+        );
     }
 }
 
