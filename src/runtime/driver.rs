@@ -3,7 +3,7 @@
 //! 1. One task runs the core, on its own thread; the rest of the node calls it through [`Handle`]. The same task polls
 //!    the futures of the core's outputs.
 //! 2. Persists (the core's disk writes) go to the store's writer in the order in which the core requests them
-//!    ([`persists`]).
+//!    (`persists`).
 //! 3. An ordered message may be acknowledged before it is durable on this node, if other nodes have it
 //!    ([`Standing::Ordered`]). A read of the history waits for all earlier persists ([`Handle::history`]), so it sees
 //!    everything that was acknowledged.

@@ -6,7 +6,7 @@
 //! 1. Nothing is read from a caller that is not a node.
 //! 2. A message that is malformed, or is for another cluster or protocol version, changes nothing. It is counted
 //!    against its sender.
-//! 3. Limits on bodies are applied before they are read: see [`bodies`].
+//! 3. Limits on bodies are applied before they are read: see `bodies`.
 //! 4. Payload bytes go from the store to the network without passing through the core. The blocking pool reads them, at
 //!    most a few chunks ahead of the receiver. A receiver that falls below the minimum rate ([`Pace`]) loses its thread
 //!    and its permit.

@@ -6,7 +6,7 @@
 //!    verified against their hash.
 //! 4. Only a response from the node itself shows that it is alive. A response from another server at its address, or
 //!    from a proxy in front of it, does not.
-//! 5. Nodes connect over mutual TLS with their own keys ([`connector`]). A bootstrap node is called over plain HTTP.
+//! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called over plain HTTP.
 
 mod connector;
 pub mod lan;

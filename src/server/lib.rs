@@ -8,7 +8,7 @@
 //! | [`guard`] | which hosts and origins may call us from a browser |
 //! | [`admin_token`] | the credential in a node's data folder |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
-//! | [`page`], [`assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
+//! | [`page`], [`mod@assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
 //! | [`events`] | live changes, as server-sent events |
 //! | [`exposition`] | metrics, in the text format that the client asks for |
 //! | [`serve`], [`stream`] | the listener and the HTTP server; its plain and TLS connections |

@@ -19,6 +19,7 @@ use super::{ConfigError, LanSetting};
 /// those that make sense for a single start only.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[expect(rustdoc::bare_urls, rustdoc::invalid_html_tags, reason = "the comments of the fields are the text of --help, not Markdown")]
 pub struct NodeArgs {
     /// TOML file with any of these settings; keys are the flag names, with _ instead of -
     #[serde(skip)]

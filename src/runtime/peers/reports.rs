@@ -2,8 +2,8 @@
 //!
 //! Reports are not gossiped, so an idle exchange stays small and nodes are polled only while someone is watching.
 //!
-//! 1. However many clients are watching, at most one polling round starts per [`PAUSE`]. It polls at most [`AT_ONCE`]
-//!    members, least recently polled first, and times out after [`TIMEOUT`].
+//! 1. However many clients are watching, at most one polling round starts per `PAUSE`. It polls at most `AT_ONCE`
+//!    members, least recently polled first, and times out after `TIMEOUT`.
 //! 2. A report contains only numbers and short words, and comes from the member itself.
 //! 3. Reports of nodes that are no longer members are dropped.
 

@@ -54,7 +54,7 @@ const FRAME_HEAD: usize = 4;
 /// The length that stands for a payload that is not here.
 const ABSENT: u32 = u32::MAX;
 
-/// How fast a transfer must be, on either side: it may take [`GRACE`], and the time that its bytes take at [`SLOWEST`].
+/// How fast a transfer must be, on either side: it may take `GRACE`, and the time that its bytes take at `SLOWEST`.
 ///
 /// The bytes that have come count, not those that were announced, because a record may lie about its size.
 #[derive(Debug, Clone, Copy)]
