@@ -1,8 +1,8 @@
 //! The registry of members, as a plain value without I/O, clock or locks.
 //!
-//! 1. A claim is the state that a member reports for itself: alive or left. The registry may also mark a member dead.
-//!    It shows that to users but never reports it to nodes: other nodes may still reach a member that cannot reach the
-//!    bootstrap node, and the false positive would spread.
+//! 1. A membership claim is the state that a member reports for itself: alive or left. The registry may also mark a
+//!    member dead. It shows this verdict to users but never reports it to nodes: other nodes may still reach a member
+//!    that cannot reach the bootstrap node, and the false positive would spread.
 //! 2. A claim is replaced by one with a higher incarnation, or by a `left` claim with the same incarnation. Older
 //!    claims, claims that arrive after the member left, and claims with the same incarnation from another address are
 //!    ignored, and their sender receives the stored claim. This is how two processes that share a key, because a data
@@ -11,9 +11,9 @@
 //!    not alive. If all are alive, a newcomer is introduced but not stored.
 //! 4. `unsaved` lists exactly the members that must be written to disk: after new claims, deaths and departures, but
 //!    not after renewals.
-//! 5. The registry chooses one member to create the message history: the first eligible one. If a member reports a
-//!    history before the choice is made, that member counts as chosen. The choice is repeated only if the chosen member
-//!    is lost and no member has reported a history.
+//! 5. The registry chooses one member to create the message history: the first eligible one. If a member reports that
+//!    it already has a history before the choice is made, that member counts as chosen. The choice is repeated only if
+//!    the chosen member is lost and no member has reported a history.
 //! 6. Time is this process's monotonic clock. After a restart every member's timeout starts again, even if the wall
 //!    clock jumped.
 

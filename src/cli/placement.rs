@@ -1,4 +1,5 @@
-//! `settings` and `drain`: setting a network's replication factor, and moving all copies off a node.
+//! `settings` and `drain`: setting a network's replication factor, and moving all copies off a node, for example to
+//! decommission it.
 
 use std::time::Duration;
 

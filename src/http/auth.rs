@@ -1,9 +1,9 @@
 //! Connects the routes to [`gossip_cdn_service::auth`]: parses credentials and resources, and asks for authorization.
 //!
-//! 1. [`admit`] runs before every route. It authenticates the client, and authorizes every read except those of
-//!    [`OPEN`]. So a new route for reading is protected by default.
-//! 2. A route that changes something extracts [`MayWrite`], [`MayDelete`] or [`MayAdmin`] first, so that it reads no
-//!    byte of a body without the right.
+//! 1. [`admit`] runs before every route. It authenticates the client, and authorizes every read, except on the routes
+//!    listed in [`OPEN`]. So a new route for reading is protected by default.
+//! 2. A route that changes something extracts [`MayWrite`], [`MayDelete`] or [`MayAdmin`] first, so that the request is
+//!    authorized before any of its body is read.
 //! 3. Only the principal and the parsed path are passed from [`admit`] to the route. Each right is decided by
 //!    [`Service::authorize`].
 //! 4. Members of the network may read `/status`.

@@ -7,8 +7,8 @@
 //!
 //! 1. A write succeeds if and only if its proposer had seen the blob's last successful conditional write. So each
 //!    success supersedes the previous one.
-//! 2. The origin of the new version is the history ([`NodeId::of_history`]). Only successes advance that entry of a
-//!    vector clock.
+//! 2. The new version's origin (its writer) is not a node but the replicated log itself ([`NodeId::of_history`]). Only
+//!    successful conditional writes advance that origin's entry in a vector clock.
 //! 3. A request with an idempotency key is decided once. Every retry receives the same answer, at any node.
 //! 4. A decision depends only on earlier messages, never on records, members or clocks.
 

@@ -1,7 +1,7 @@
 //! The inputs and outputs of the core: its contract with the runtime and the simulator.
 //!
-//! The shell reports the result of a call, a persist or a transfer with an [`Input`] that carries the id from the
-//! [`Output`].
+//! The runtime reports the result of a call, a disk write (persist) or a transfer with an [`Input`] that carries the id
+//! from the [`Output`].
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

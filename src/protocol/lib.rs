@@ -2,8 +2,8 @@
 //!
 //! A [`Node`] is one member of the network, without sockets, files, clock or threads. Every event enters through
 //! [`Node::handle`] as an [`Input`], and every action that the node wants performed comes out as an [`Output`]. The
-//! shell (the runtime of the `gossip-cdn` binary, or the simulator) performs the outputs and reports the results. The
-//! same seed and the same inputs produce the same outputs, byte for byte.
+//! runtime (that of the `gossip-cdn` binary, or the simulator in its place) performs the outputs and reports the
+//! results. The same seed and the same inputs produce the same outputs, byte for byte.
 //!
 //! ```text
 //!             Input                                     Output
@@ -21,11 +21,12 @@
 //!
 //! 1. After `handle`, call [`Node::deadline`] and send [`Input::Tick`] no later than that time. An earlier tick is
 //!    harmless.
-//! 2. The shell writes each [`Persist`] atomically, in the order given, and reports it with [`Input::Persisted`]. Until
-//!    then, nothing that this node created and that depends on the persist leaves the core: no reply, version or
-//!    incarnation. The one exception is an ordered message, which is sent early under an id that is never reused.
-//! 3. If a persist fails, the core stops ([`Output::Stop`]) and the shell builds a new one from the store.
-//! 4. If another node uses this node's key, the core stops ([`Output::IdentityTaken`]) and the shell builds a new one
+//! 2. The runtime writes each [`Persist`] (a set of changes to the store) atomically, in the order given, and reports
+//!    it with [`Input::Persisted`]. Until then, the core holds back every reply, version and incarnation number of its
+//!    own that depends on that write. The one exception is an ordered message, which is sent early under an id that is
+//!    never reused.
+//! 3. If such a write fails, the core stops ([`Output::Stop`]) and the runtime builds a new one from the store.
+//! 4. If another node uses this node's key, the core stops ([`Output::IdentityTaken`]) and the runtime builds a new one
 //!    with a new key.
 //! 5. Payload bytes never pass through the core. It only says which hash to fetch from which node.
 //!
@@ -40,7 +41,7 @@
 //! | [`placement`] | replication of payloads: transfers, acks, repair, handoff, quotas |
 //! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, read-after-write |
 //! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys |
-//! | [`io`], [`wire`], [`store`] | the contract with the shell and with other nodes |
+//! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |
 //! | [`history`] | the message log: causal broadcast and Multi-Paxos |
 //! | [`model`] | plain values: ids, clocks, versions, records, members, grants, the layout |
 //! | [`planted`] | deliberate bugs that the simulator must detect |

@@ -1,17 +1,17 @@
 //! Membership and failure detection, based on SWIM with the Lifeguard extensions.
 //!
-//! A member that neither this node nor its helpers can reach ([`probing`]) becomes suspect. It refutes the suspicion
-//! with a higher incarnation number, or is declared dead when the suspicion times out. As in Lifeguard, that timeout
-//! depends on how many nodes suspect the member ([`suspicion`]) and on this node's own health (`health`). A member is
-//! also dead when another node answers at its address. [`crate::model::member`] defines which claim about a member
-//! overrides which.
+//! A member that this node can reach neither directly nor through other members ([`probing`]) becomes suspect. It
+//! refutes the suspicion with a higher incarnation number, or is declared dead when the suspicion times out. As in
+//! Lifeguard, that timeout depends on how many nodes suspect the member ([`suspicion`]) and on this node's own health
+//! (`health`). A member is also dead when another node answers at its address. [`crate::model::member`] defines which
+//! claim (a statement of a member's address, incarnation and state) overrides which.
 //!
 //! 1. Only a node itself increases its incarnation, and it announces the new number only after it is durable.
 //! 2. A claim about another node is replaced only by a claim that overrides it. A suspicion also ends when this node
 //!    hears from the suspect.
-//! 3. A member that has ever answered is forgotten only on an operator's command. Members that are dead or have left
-//!    are retried forever, with backoff. Forgotten members stay in the list as tombstones, so that a peer's older list
-//!    cannot bring them back.
+//! 3. A member that has ever answered is forgotten (removed from the network) only on an operator's command. Members
+//!    that are dead or have left are retried forever, with backoff. Forgotten members stay in the list as tombstones,
+//!    so that a peer's older list cannot bring them back.
 //! 4. The fingerprint of the list covers id, address, incarnation, and whether the member is live, dead, left or
 //!    forgotten. Suspicions are temporary, so they are neither in the fingerprint nor on disk.
 //! 5. Only listing all members takes time proportional to their number. Periodic and per-message work does not.

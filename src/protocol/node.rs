@@ -1,11 +1,12 @@
 //! A node: all state machines of the protocol behind one function.
 //!
 //! [`Node::handle`] dispatches an input to the state machine that it concerns, and then does the work that has become
-//! due: calls, transfers, rumors and acks. The crate documentation describes the contract with the shell.
+//! due: calls, payload transfers, push gossip (rumors) and write acknowledgements (acks). The crate documentation
+//! describes the contract with the runtime.
 //!
-//! These rules say what may leave the node before it is durable:
+//! These rules say what the node may send before it is durable:
 //!
-//! 1. The node's own versions leave (in rumors, reconciliation or replies) only after [`Input::Persisted`].
+//! 1. The node's own versions are sent (in rumors, reconciliation or replies) only after [`Input::Persisted`].
 //! 2. The incarnation that it announces is always the persisted one.
 //! 3. It sends an ack only for a persisted record whose payload it stores.
 //! 4. Data from other nodes may be forwarded immediately.

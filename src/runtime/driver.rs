@@ -5,8 +5,8 @@
 //! 2. Persists (the core's disk writes) go to the store's writer in the order in which the core requests them
 //!    (`persists`).
 //! 3. An ordered message may be acknowledged before it is durable on this node, if other nodes have it
-//!    ([`Standing::Ordered`]). A read of the history waits for all earlier persists ([`Handle::history`]), so it sees
-//!    everything that was acknowledged.
+//!    ([`Standing::Ordered`]). A read of the history waits for all earlier disk writes ([`Handle::history`]), so it
+//!    sees everything that was acknowledged.
 //! 4. When the node has to change its key, a new core replaces the old one as soon as the new key is on disk. Calls
 //!    that arrive in the meantime wait for the new core.
 //! 5. When the store fails, the driver reopens it and builds a new core from it. Pending calls get an error, and

@@ -8,8 +8,8 @@
 //!    against its sender.
 //! 3. Limits on bodies are applied before they are read: see `bodies`.
 //! 4. Payload bytes go from the store to the network without passing through the core. The blocking pool reads them, at
-//!    most a few chunks ahead of the receiver. A receiver that falls below the minimum rate ([`Pace`]) loses its thread
-//!    and its permit.
+//!    most a few chunks ahead of the receiver. A receiver that falls below the minimum rate ([`Pace`]) is cut off,
+//!    which frees its thread and its concurrency permit.
 
 mod bodies;
 mod errors;

@@ -1,4 +1,4 @@
-//! The preconditions of reads and writes, evaluated with the entity tags of S3.
+//! The preconditions of reads and writes, evaluated with the entity tags (`ETag`) of S3.
 
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::Condition;

@@ -1,7 +1,8 @@
-//! Cuts the unsigned frames of a body in `aws-chunked` into short ones.
+//! Splits the unsigned chunks (frames) of an `aws-chunked` request body into short ones, to bound memory use.
 //!
-//! `s3s` passes a frame on when it has all of it, and a client may send a whole object as one frame. A frame is a line
-//! with its length in hexadecimal digits, its bytes, and a line end. Trailers follow the frame of length 0.
+//! `s3s` buffers each frame completely before it passes the frame on, and a client may send a whole object as one
+//! frame. A frame is a line with its length in hexadecimal digits, its bytes, and a line end. Trailers follow the frame
+//! of length 0.
 
 use bytes::Bytes;
 

@@ -2,9 +2,9 @@
 //!
 //! | path | bucket |
 //! |---|---|
-//! | `/BUCKET/KEY` | one of this node's owner, unless a route has its name |
-//! | `/-/buckets/BUCKET/KEY` | any one of this node's owner |
-//! | `/~OWNER/BUCKET/KEY` | one of that owner |
+//! | `/BUCKET/KEY` | a bucket of this node's owner, unless a route has the same name |
+//! | `/-/buckets/BUCKET/KEY` | any bucket of this node's owner |
+//! | `/~OWNER/BUCKET/KEY` | a bucket of the given owner |
 
 use gossip_cdn_protocol::model::object::is_bucket_name;
 use percent_encoding::{AsciiSet, utf8_percent_encode};

@@ -1,7 +1,7 @@
 //! The URL paths of blobs.
 //!
 //! A printed link ends in the file's name, because many programs look at the end of a link. The link without the name
-//! always works too, and `Location` has that one.
+//! always works too, and is the one sent in the `Location` header.
 
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::{BlobId, Payload};

@@ -1,8 +1,9 @@
 //! Timeouts for slow clients: an idle timeout combined with a minimum data rate.
 //!
-//! 1. A client starts with a budget of [`ClientTimeout::idle`]. Waiting for it uses the budget up, and each byte that
-//!    arrives gives back the time that it may take at [`ClientTimeout::rate`]. So a silent client times out after
-//!    `idle`, and a slow one when it has fallen `idle` behind the rate. A client that keeps the rate never times out.
+//! 1. A client starts with a budget of [`ClientTimeout::idle`]. Time spent waiting for the client is deducted from the
+//!    budget, and each byte that arrives adds the time that one byte takes at [`ClientTimeout::rate`]. So a silent
+//!    client times out after `idle`, and a slow one when it has fallen `idle` behind the rate. A client that sustains
+//!    the rate never times out.
 //! 2. Only waiting for the client counts. A slow disk at this node does not use up the budget.
 //!
 //! Kestrel's `MinRequestBodyDataRate` and the `MinRate` of Apache's mod_reqtimeout do the same. actix-web has no

@@ -3,10 +3,10 @@
 //! An API turns a request into a [`Principal`] ([`Service::authenticate`]), and asks [`Service::authorize`] whether
 //! that principal has a [`Right`] on a [`Resource`]. The rules for other nodes are in `gossip_cdn_runtime::gossip`.
 //!
-//! 1. In an open network everybody may read. Everybody may do the rest too, unless the node has a write token or a key
-//!    pair.
-//! 2. In a closed network, knowing the GUID of a blob is enough to read it. A private node requires a shared link.
-//!    Everything else there needs a right.
+//! 1. In an open network everybody may read. Everybody has all other rights too, unless the node is configured with a
+//!    write token or an S3 key pair.
+//! 2. In a closed network, knowing the GUID of a blob is enough to read it. A private node requires a shared link
+//!    instead. Every other operation in a closed network requires the corresponding right.
 //! 3. The admin token and the write token have all rights. The node's own key pair has all but the admin right. An
 //!    issued token or key pair has the rights of its grant.
 //! 4. If the node has no write token, key pair or public URL, a local client may read, write and delete without a
@@ -14,8 +14,8 @@
 //! 5. A node that holds its owner's key accepts the admin right only in tokens that it signed itself. Otherwise every
 //!    other node of that owner could issue itself a token and fetch the key.
 //! 6. Everybody may read a public bucket. The private buckets of other owners look as if they did not exist.
-//! 7. Anybody can compute the GUID of a key, so the GUID has the permissions of its bucket. A tombstone names no
-//!    bucket, so it counts as private, like an unknown GUID.
+//! 7. Anybody can compute an object's GUID from its bucket and key, so access by that GUID requires the same
+//!    permissions as access to the bucket. A tombstone names no bucket, so it counts as private, like an unknown GUID.
 
 mod access_keys;
 mod credentials;

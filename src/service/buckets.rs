@@ -4,7 +4,8 @@
 //!    upload into it, the bucket remains, and is private.
 //! 2. If two nodes create the same bucket concurrently, the result is one bucket: its settings have one GUID.
 //! 3. A new node may create a bucket before it learns that the bucket exists. That does not reset the settings.
-//! 4. The write of an object succeeds only when it is durable on a second node, if a live node would keep it.
+//! 4. The write of an object succeeds only when it is durable on a second node, provided that another live node can
+//!    store it.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
 //! Detects the media type (`Content-Type`, MIME type) of an upload.
 //!
-//! 1. A declared type wins. Otherwise the type follows from the name's extension.
-//! 2. If the extension leaves it open, and all bytes are text, the type is that of plain text. So source code
-//!    is shown in a browser, whatever its language. No other type follows from the bytes.
-//! 3. The type of UTF-8 text says so, because browsers assume another encoding for text without a charset.
+//! 1. A type that the client declares takes precedence. Otherwise the type is derived from the file name's extension.
+//! 2. If the extension does not determine the type and the content is entirely text, the type is `text/plain`. So
+//!    source code is shown in a browser, whatever its language. No other type is detected from the content.
+//! 3. The media type of UTF-8 text includes the charset, because browsers assume another encoding for text without a
+//!    charset.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,7 @@
 //! Enforces the storage limit (`--space`). Replicas that the node must keep come first, and cached copies use the rest.
 //!
-//! 1. Uploads and transfers reserve (book) space before they write. Kept and booked bytes never exceed the limit.
+//! 1. Uploads and transfers reserve (book) space before they write. Together, the replicas and the reservations never
+//!    exceed the limit.
 //! 2. Cached copies count as free space: the writer evicts them before booked bytes are written
 //!    (`writer/commit/eviction.rs`).
 //! 3. The cache also leaves [`HEADROOM`] free on the disk, so that it never prevents records from being stored.

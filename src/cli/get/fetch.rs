@@ -1,10 +1,11 @@
 //! Fetches bytes from one node, or from several at once.
 //!
-//! 1. Bytes enter the pipe in order and exactly once, regardless of interruptions and retries.
+//! 1. Bytes are passed to the writer of the part file in order and exactly once, regardless of interruptions and
+//!    retries.
 //! 2. After an interruption, the next attempt resumes at the byte where the last one stopped. A node is dropped after
 //!    [`ATTEMPTS`] consecutive attempts without progress.
 //! 3. With several nodes, a node that lacks the blob or has another version is dropped immediately. A node that failed
-//!    is retried only when the others have failed as often.
+//!    is retried only when every other node has failed at least as many times.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;

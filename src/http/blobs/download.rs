@@ -1,8 +1,9 @@
-//! Downloads of a blob's winner, or of another live version: conditional requests and byte ranges.
+//! Downloads of a blob's current version (the winner) or of a concurrent one, with conditional and range requests.
 //!
 //! 1. Preconditions are evaluated before any byte of the payload is read.
 //! 2. `HEAD` equals `GET` without the body, and reads no payload. Only `GET` supports ranges.
-//! 3. A client gets the right bytes or none: 503 before the first byte, a closed connection after it.
+//! 3. A client never receives wrong bytes. A failure before the first byte results in status 503, and a later failure
+//!    closes the connection.
 //! 4. One range gets a 206 response, and several get a 206 with a multipart body ([`Framing`]).
 //! 5. The socket of a client that stops reading times out ([`crate::on_connect`]).
 //!

@@ -1,11 +1,11 @@
-//! The history as it grows: one server-sent event for each message delivered here.
+//! Streams the message history: one server-sent event for each message that this node delivers.
 //!
-//! 1. Nothing is skipped or repeated. An event's id is its cursor, and a reader that comes back with `Last-Event-ID`
+//! 1. Nothing is skipped or repeated. An event's id is its cursor, and a reader that reconnects with `Last-Event-ID`
 //!    continues after it.
-//! 2. Messages are read from the store when the reader wants them, [`PAGE`] at a time. A reader that takes nothing for
-//!    ten seconds is dropped: its last event gives the reason and the cursor to continue with
-//!    ([`gossip_cdn_server::events`]). If it does not take that event either, its connection is cut like any other
-//!    ([`crate::on_connect`]).
+//! 2. Messages are read from the store when the reader wants them, [`PAGE`] at a time. A reader that consumes nothing
+//!    for ten seconds is dropped: its last event gives the reason and the cursor to continue with
+//!    ([`gossip_cdn_server::events`]). If it does not read that event either, its connection times out like that of any
+//!    stalled client ([`crate::on_connect`]).
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
-//! The form of the answer to an upload, chosen by `Accept` (RFC 9110 section 12.5.1).
+//! Content negotiation: the format of the response to an upload is chosen by `Accept` (RFC 9110 section 12.5.1).
 //!
-//! curl is a first-class client: without a preference it gets the link. Programs ask for `application/json`. Browsers
-//! that send a form without a script prefer `text/html`.
+//! curl is a first-class client: a client that states no preference gets just the link. Programs ask for
+//! `application/json`. Browsers that send a form without a script prefer `text/html`.
 
 use actix_web::http::header::{self, HeaderMap};
 

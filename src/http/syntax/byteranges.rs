@@ -1,4 +1,4 @@
-//! Several parts of a payload in one answer: `multipart/byteranges` (RFC 9110 section 14.6).
+//! The response to a request for several byte ranges: `multipart/byteranges` (RFC 9110 section 14.6).
 //!
 //! The boundary comes from the payload's hash, so nobody can write a payload that contains its own boundary.
 

@@ -1,4 +1,4 @@
-//! Parses the precondition headers and entity tags of the native API (RFC 9110 section 13).
+//! Parses the precondition headers and entity tags (`ETag`) of the native API (RFC 9110 section 13).
 //!
 //! 1. An entity tag is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. Any other tag is valid, but matches nothing.
 //! 2. `If-Match` and `If-Range` use strong comparison, so a weak tag never matches. `If-None-Match` uses weak

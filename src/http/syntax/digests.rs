@@ -1,4 +1,4 @@
-//! Digest fields (RFC 9530): `Content-Digest` and `Repr-Digest`, dictionaries of byte sequences.
+//! Checksums in HTTP digest fields (RFC 9530): `Content-Digest` and `Repr-Digest`, dictionaries of byte sequences.
 //!
 //! An upload's representation is its content, so both fields mean the same. Algorithms other than `sha-256` are
 //! ignored.

@@ -1,11 +1,11 @@
-//! File names, and whether a browser opens a payload or saves it (RFC 6266).
+//! `Content-Disposition`: file names, and whether a browser opens a payload or saves it (RFC 6266).
 //!
-//! 1. Only texts and the types of [`INLINE`] open in the browser. Everything else is saved, including html, svg and
-//!    xml. So what strangers uploaded never runs on this origin.
-//! 2. Somebody who opens the link of a text reads it. Browsers save tables, and texts whose type they do not know, so
-//!    they get them as plain text.
-//! 3. A file name never leads out of a folder, never hides its extension by writing direction, and never breaks a
-//!    header.
+//! 1. Only text files and the media types of [`INLINE`] open in the browser. Everything else is saved, including HTML,
+//!    SVG and XML. So scripts in untrusted uploads never run on this origin.
+//! 2. A link to a text file displays the text. Browsers would save tabular text, and text of a type that they do not
+//!    know, so such files are served to browsers as plain text.
+//! 3. File names are sanitized: they cannot cause path traversal, disguise their extension with Unicode bidirectional
+//!    controls, or break the header's syntax.
 
 use actix_web::http::header::HeaderValue;
 use gossip_cdn_protocol::Payload;

@@ -1,9 +1,9 @@
-//! Byte ranges (RFC 9110 section 14).
+//! Range requests: parses the byte ranges of the `Range` header (RFC 9110 section 14).
 //!
-//! 1. A header that cannot be read as byte ranges is ignored: the answer is the whole payload.
+//! 1. A header that cannot be parsed as byte ranges is ignored: the response is the whole payload.
 //! 2. Ranges that overlap or touch are merged, so that no byte is sent twice. If there are more than [`MAX_RANGES`],
-//!    the answer is the whole payload.
-//! 3. No number in a header overflows, however long it is: it counts as the largest there is.
+//!    the response is the whole payload.
+//! 3. A number that is too large does not overflow: it is treated as the maximum value.
 
 use std::ops::Range;
 

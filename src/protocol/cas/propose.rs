@@ -1,13 +1,15 @@
 //! Proposes the conditional writes of this node's clients, and answers the clients.
 //!
-//! 1. A write enters the history only while this node believes that a quorum of voters is alive. An error before that
-//!    point means that nothing has changed. After it, the only error is [`WriteError::Undecided`].
+//! 1. A write is submitted to the history (the replicated log) only while this node believes that a quorum of voters is
+//!    alive. An error before that point means that nothing has changed. After it, the only error is
+//!    [`WriteError::Undecided`].
 //! 2. The node proposes one version of a blob at a time, because a second one could not have seen the first.
 //! 3. If another write wins the race, the node evaluates the precondition again, against the updated record.
-//! 4. The refusal of a request with an idempotency key is ordered too, because an earlier attempt may still be in
-//!    flight.
+//! 4. If a request has an idempotency key, even its refusal goes through the log, because an earlier attempt may still
+//!    be in flight.
 //! 5. A client learns a decision only when it is durable on this node.
-//! 6. A client waits at least until its message is durable, because until then only its upload pins the payload.
+//! 6. A client waits at least until its message is durable, because until then only the running upload protects the
+//!    payload from garbage collection.
 
 use std::collections::BTreeSet;
 use std::mem::take;

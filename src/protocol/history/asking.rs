@@ -1,9 +1,9 @@
 //! Catch-up: a node fetches the parts of the history that it lacks.
 //!
-//! The node first asks its peers for their progress ([`Known`]). It fetches pages from the peer with the highest slot,
-//! or with the most messages if slots are equal, and moves to the next peer if that source fails. It then fetches
-//! whatever the others have in addition. This happens with all voters at startup, and later with any single peer that
-//! turns out to be ahead.
+//! The node first asks its peers how far their logs reach ([`Known`]). It fetches pages from the peer with the highest
+//! decided slot (log position), or with the most messages if slots are equal, and moves to the next peer if that source
+//! fails. It then fetches whatever the others have in addition. This happens with all voters at startup, and later with
+//! any single peer that turns out to be ahead.
 //!
 //! 1. One session runs at a time, with one page request in flight. No page is requested while the disk is behind
 //!    (backpressure).

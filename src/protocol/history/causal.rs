@@ -3,23 +3,24 @@
 //! A node delivers a message when a quorum (a majority of one epoch's voters) has it on disk and all its causal
 //! dependencies are delivered. This is majority-ack uniform reliable broadcast (Cachin, Guerraoui, Rodrigues,
 //! "Introduction to Reliable and Secure Distributed Programming", 2011, section 3.4.3). A
-//! [message](crate::history::message) lists its dependencies in a frontier instead of a full vector clock.
+//! [message](crate::history::message) lists only its immediate dependencies (its frontier) instead of a full vector
+//! clock. Its origin is the node that accepted it from a client.
 //!
 //! 1. **No duplication.** An origin's messages are delivered in sequence order, and the last sequence number is
 //!    persisted with the delivery.
 //! 2. **No creation.** Nodes send only messages that a client submitted to their origin.
 //! 3. **Validity.** The origin retransmits a message to the voters until it has delivered the message.
 //! 4. **Uniform agreement.** A message that any node has delivered is on the disks of a quorum, so it is not lost. A
-//!    node that lacks it notices at its next exchange ([`Causal::on_history`]).
+//!    node that lacks it notices at its next gossip exchange ([`Causal::on_history`]).
 //! 5. **Causal order.** A message is delivered after everything in its frontier.
-//! 6. Until its startup fence is lifted, a node sends no message of its own, because the message's id may already be in
-//!    use.
+//! 6. After startup, a node sends no message of its own until a quorum has reported what it has seen from this node
+//!    (the startup fence), because the message's id may already be in use.
 //! 7. A node acknowledges a message only when it is on disk, and only in the current epoch. In a new epoch it
 //!    acknowledges its undelivered messages again.
 //! 8. A node accepts a message only after all its dependencies. So every pending message can be delivered, and a peer
 //!    cannot fill the node with messages whose dependencies never arrive.
-//! 9. Pending messages from other nodes are limited in number and size. A message that lacks only its quorum is exempt,
-//!    so that nodes which are full of different messages cannot deadlock.
+//! 9. Pending messages from other nodes are limited in number and size. A message that needs only a quorum to be
+//!    delivered is exempt. Otherwise, nodes whose buffers are full of different messages could deadlock.
 //!
 //! A learner (a node without a vote) does not count towards a quorum. It delivers a message when it knows that a quorum
 //! has it, or when another node reports it as delivered. That report is forwarded once, like the message. When nothing

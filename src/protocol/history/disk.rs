@@ -1,6 +1,7 @@
 //! The storage interface of the history: the changes to persist, and the state to read back.
 //!
-//! 1. The changes of one persist are atomic, and persists become durable in the order requested.
+//! 1. The changes in one disk write (a `Persist`) are applied atomically, and writes become durable in the order
+//!    requested.
 //! 2. Each history has its own tables, keyed by its id. When the node joins another history, the old tables remain
 //!    readable.
 //! 3. A message's index is its position (1, 2, 3, ...) in this node's delivery order. Indexes have no gaps and are

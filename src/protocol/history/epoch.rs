@@ -1,7 +1,7 @@
 //! Epochs: the sets of voters over which a quorum is counted.
 //!
 //! 1. A quorum is a majority of all voters of the epoch, including dead ones. It does not depend on the failure
-//!    detector.
+//!    detector, so a network partition cannot cause split brain.
 //! 2. Consecutive epochs differ by one voter, so their quorums always intersect (single-server membership change:
 //!    Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 4.1).
 

@@ -16,10 +16,11 @@
 //!    ballot. A coordinator persists its ballot before it sends Start, so no ballot is used twice.
 //! 3. For each slot, a coordinator proposes the batch that was reported with the highest ballot, or its own batch if
 //!    none was reported.
-//! 4. A voter's answers depend only on ballots, never on what else it is doing.
+//! 4. A voter's answers depend only on ballot numbers, never on its other activities, such as catching up.
 //! 5. A message has one position in the order. If a later batch repeats it, every node skips the duplicate
 //!    ([`takes_its_place`]).
-//! 6. A new coordinator proposes nothing until it has every slot that a confirming voter knows to be decided.
+//! 6. A new coordinator proposes nothing until it has caught up: it must have every decided slot known to the voters
+//!    that confirmed its ballot.
 //! 7. A Commit is piggybacked on the next Update, or sent alone if no Update follows within [`COMPANY`].
 //! 8. A voter becomes the coordinator when [`ALONE`] consecutive slots contain only its messages.
 //! 9. A slot with an accepted batch is eventually decided, even if the coordinator fails and no other message is

@@ -1,15 +1,16 @@
 //! Reconfiguration (membership change of the voters): who votes in the next epoch, and when that epoch may begin.
 //!
 //! A learner that has caught up asks to become a voter. If there is a vacancy, or a voter has been down for
-//! [`VOTER_GRACE`], a voter **seals** the current epoch and proposes the next one. A voter that has been down that long
-//! and that an operator has forgotten is removed even without a replacement. A live voter that is falsely reported as
-//! forgotten refutes the claim within the grace period and keeps its vote. A voter that is shutting down may resign
-//! ([`super::replica::Replica::retire`]).
+//! [`VOTER_GRACE`], a voter **seals** the current epoch and proposes the next one. If an operator has removed
+//! (forgotten) a voter that has been down that long, it loses its vote even without a replacement. A live voter that is
+//! falsely reported as forgotten refutes that report within the grace period and keeps its vote. A voter that is
+//! shutting down may resign ([`super::replica::Replica::retire`]).
 //!
 //! 1. An epoch ends only after it is sealed. First a quorum of its voters lists the messages that they have. The epoch
 //!    is sealed when a quorum has every listed message. So a quorum of this epoch holds every message that was
 //!    delivered in an earlier one, and nothing is lost while fewer than half of each epoch's voters fail.
-//! 2. A sealed epoch stays sealed. Messages delivered in it later are covered when the next epoch is sealed.
+//! 2. A sealed epoch stays sealed. If more messages are delivered in it afterwards, sealing the next epoch puts them on
+//!    a quorum too.
 //! 3. The failure detector never affects a quorum. It only determines which epoch is proposed next.
 
 use std::collections::{BTreeMap, BTreeSet};

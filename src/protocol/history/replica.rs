@@ -18,8 +18,8 @@
 //! 2. A node that belongs to no history stores its clients' messages, and sends them after it joins one.
 //! 3. A node switches to another history only on an operator's command, or if, as far as it knows, nothing has been
 //!    decided or delivered in its current one.
-//! 4. After startup a node is fenced until it has caught up: it does not vote, and it withholds its clients' messages.
-//!    See `fence`.
+//! 4. After startup a node is fenced until it has caught up: it does not vote, and it stores its clients' messages
+//!    without sending them. See `fence`.
 //! 5. An action that depends on a change to the durable state waits until that change is on disk. Disk writes are
 //!    reported as complete in the order in which they were requested.
 //! 6. A client may be told its message's position before the delivery is durable, but only if the slot's batch is

@@ -5,8 +5,8 @@
 //! 1. A member that has answered a call at its address is **met**. All others are **strangers**. A member that changes
 //!    its address is a stranger until it answers at the new one.
 //! 2. Only met members are stored on disk, so members loaded at startup count as met.
-//! 3. A node normally picks met members as peers. Half of the exchanges, and one of several members picked together, go
-//!    to strangers, so that real ones are soon verified.
+//! 3. A node normally picks met members as peers. However, half of the gossip exchanges go to strangers, and a
+//!    selection of several peers includes one stranger, so that the strangers that really exist are soon verified.
 //! 4. If the list is full, a stranger is evicted for a new member.
 
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Detects duplicate keys: another node has, or had, the same key as this one.
 //!
 //! This happens when a data folder is copied and started twice, or restored from a backup. The vector clocks of such a
-//! node claim that it has seen all earlier writes under its id, so its writes would supersede versions that it never
+//! node imply that it has seen all earlier writes under its id, so its writes would supersede versions that it never
 //! saw. The remedy is the same as with `--restored`: keep the blobs and generate a new key.
 //!
 //! 1. A node sends its timestamps and incarnation numbers only after they are durable, and its address is fixed while
@@ -12,10 +12,10 @@
 //! 2. Claims from before the node last started are not evidence, because it may have restarted at another address.
 //! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most
 //!    once.
-//! 4. A node accepts such evidence only shortly after startup: until [`DOUBT`] has passed since a peer first answered
-//!    it. Later it refutes the claim with a higher incarnation, so the copy that started last is the one that replaces
-//!    its key. In an open network nothing is signed, so a malicious peer can make a node that has just started replace
-//!    its key.
+//! 4. A node accepts evidence of a duplicate only shortly after startup: until [`DOUBT`] has passed since a peer first
+//!    answered it. Later it refutes the claim with a higher incarnation, so the copy that started last is the one that
+//!    replaces its key. In an open network nothing is signed, so a malicious peer can make a node that has just started
+//!    replace its key.
 //! 5. A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
 //!    peers claim.
 

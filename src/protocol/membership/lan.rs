@@ -2,10 +2,11 @@
 //! failures quickly.
 //!
 //! Every [`INTERVAL`] a node sends one small datagram to its segment. This module tracks which neighbours are heard and
-//! which have fallen silent. The content of a heartbeat is an ordinary membership claim.
+//! which have fallen silent. The content of a heartbeat is an ordinary membership claim: the sender's address,
+//! incarnation number and state.
 //!
-//! 1. Missing heartbeats cause only a local doubt. The node calls the silent member immediately, and spreads a
-//!    suspicion only if that call fails.
+//! 1. Missing heartbeats cause only a doubt: a local suspicion that is not gossiped. The node calls the silent member
+//!    immediately, and spreads a suspicion only if that call fails.
 //! 2. A doubt ends with any message from the member, or when the failure detector reaches a verdict. A member that
 //!    answers calls but sends no heartbeats is doubted once, and monitored again from its next heartbeat.
 //! 3. If this node's own heartbeat is late, it resets the timers of all neighbours instead of doubting them. As

@@ -11,8 +11,8 @@
 //!
 //! 1. An [`Invitation`] is a key pair. Its secret key is in the text that the user copies, and the invited node uses it
 //!    to sign its own key. The complete chain is the node's [`Admission`].
-//! 2. Every claim about a member carries the admission in its [`Proof`]. So membership spreads by ordinary gossip, even
-//!    to nodes that were offline when the member joined.
+//! 2. Every membership entry (claim) that nodes gossip carries the admission in its [`Proof`]. So membership spreads by
+//!    ordinary gossip, even to nodes that were offline when the member joined.
 //! 3. An invitation expires, but a membership does not. A node checks an invitation's expiry and number of uses, unless
 //!    a trusted node has already done so. If an invitation is used at two nodes simultaneously, both new nodes are
 //!    admitted.

@@ -2,7 +2,8 @@
 //!
 //! 1. An access token is a grant signed by the issuing node. Other nodes need only the issuer's public key to verify
 //!    it, so a new token works everywhere immediately.
-//! 2. A shared link is a node's signature over one blob and an expiry time. No node stores it.
+//! 2. A shared link (similar to a presigned URL) is a node's signature over one blob and an expiry time. No node stores
+//!    it.
 //! 3. Both are valid at all nodes of the issuer's owner, until they expire or the issuer is expelled.
 //! 4. The [`ledger`] holds the state that a signature cannot carry: revocations, bytes used, and the secrets of S3 key
 //!    pairs.

@@ -3,8 +3,8 @@
 //! Nodes increment the numbers that they receive: a refutation uses the next incarnation, a new coordinator the next
 //! ballot, and a write a later stamp. Without a bound, a peer that sent the maximum value would win forever.
 //!
-//! 1. Incarnations, ballots, slots, messages and records are created sequentially, so none of their numbers can exceed
-//!    the microseconds since 1970.
+//! 1. Incarnations, ballots, slots, messages and records are numbered one at a time, so no valid number can exceed the
+//!    number of microseconds since 1970.
 //! 2. A stamp may be at most [`AHEAD`] in the future.
 //! 3. The horizon advances with the clock. Whatever number a malicious peer sends, a greater one is valid a moment
 //!    later.

@@ -1,4 +1,5 @@
-//! Members: what one node claims about another, and which claim takes precedence.
+//! Members, and claims about them. A claim states a member's address, incarnation number and state. This module defines
+//! which of two claims takes precedence.
 //!
 //! The order is that of SWIM (Das, Gupta, Motivala, DSN 2002, section 4.2): a higher incarnation number overrides a
 //! lower one, and at the same incarnation, dead overrides suspect and suspect overrides alive. There are two more

@@ -4,8 +4,8 @@
 //! keepers (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables", SPAA 2005). As with consistent hashing,
 //! adding or removing a node moves few payloads.
 //!
-//! 1. The first keeper is a node of the founder. Further keepers come from different zones (failure domains) and
-//!    different guests, as far as possible.
+//! 1. The first keeper is a node of the founder (the owner who created the network). Further keepers come from
+//!    different zones (failure domains) and different guests, as far as possible.
 //! 2. A node without room for a payload is a keeper only if it already keeps that payload.
 
 use std::collections::BTreeSet;

@@ -1,10 +1,11 @@
-//! Connects the message history to the rest of the node: turns the replica's effects into calls and persists, and
+//! Connects the message history to the rest of the node: turns the replica's effects into calls and disk writes, and
 //! answers clients.
 //!
-//! 1. All changes to the history that one input causes are written in one persist.
+//! 1. All changes to the history that one input causes are written to disk in one atomic commit.
 //! 2. A client that sends a message receives exactly one reply: when the message is durable or, if the client waits for
-//!    delivery, when the message is delivered or the timeout expires. If this node's disk already has an ordered
-//!    message's batch as accepted, the reply does not wait until the delivery is durable too.
+//!    delivery, when the message is delivered or the timeout expires. For an ordered message, the reply does not wait
+//!    for the delivery to become durable if this node has already stored the message's batch as an accepted Paxos
+//!    proposal.
 //! 3. Messages that clients send while the node is joining a history are held, and accepted once it has joined.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

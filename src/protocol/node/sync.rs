@@ -7,7 +7,8 @@
 //!
 //! For read-after-write consistency, a node pushes a new record to the members and waits for their answers:
 //!
-//! 1. Reads and listings use the store, so a member answers only when its store covers every version that was pushed.
+//! 1. Reads and listings use the store, so a member answers only when its store has every pushed version, or a version
+//!    that supersedes it.
 //! 2. A node waits only for members that it trusts. Otherwise a guest could slow down all its writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

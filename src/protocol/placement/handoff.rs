@@ -1,8 +1,10 @@
 //! Handoff: the only way for a node to stop keeping a copy. The copy then becomes cache and may be evicted.
 //!
-//! 1. The node marks its copy. While the mark lasts, it confirms that copy to no other node that is handing off.
-//! 2. It asks the keepers to confirm their copies, and sends the payload's [`Names`]. A keeper confirms only if it has
-//!    read and verified its copy, and the copy is kept, unmarked, and referenced by the same records.
+//! 1. The node marks its copy as being handed off. While the copy is marked, the node does not confirm it to other
+//!    nodes that want to hand off theirs.
+//! 2. It asks the keepers (the payload's replica set) to confirm their copies, and sends the payload's [`Names`]. A
+//!    keeper confirms only if it has read and verified its copy, and the copy is kept, unmarked, and referenced by the
+//!    same records.
 //! 3. If enough keepers confirm this request within [`VALID`], one commit turns the copy into cache, unless the records
 //!    that reference it have changed. The mark ends after that commit, or when the node gives up.
 //!

@@ -5,8 +5,8 @@
 //!
 //! 1. The node that creates the message history gives a new network its settings.
 //! 2. Only the founder's nodes change the settings, and a node accepts settings only from a node that it trusts.
-//! 3. A node accepts an offer only from a peer that is trusted about the offer's owner. It never accepts its own offer
-//!    from a peer.
+//! 3. A node accepts an offer only from a peer that it trusts to speak for the owner of the offering node. It never
+//!    accepts its own offer from a peer.
 //! 4. A node pushes its own changes to a few peers immediately. Anti-entropy repairs any other difference.
 
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Splits the download of a large payload into parts: which bytes have arrived, which are in flight from which holder,
 //! and what to request next.
 //!
-//! All transfers of one payload share one [`Parts`]. The shell owns it, because only the shell sees the bytes. The code
-//! lives in the core so that the real node and the simulator divide the work by the same rules.
+//! All transfers of one payload share one [`Parts`]. The runtime owns it, because only the runtime sees the bytes. The
+//! code lives in the core so that the real node and the simulator divide the work by the same rules.
 //!
 //! 1. No byte is requested by two transfers at once, and no byte that has arrived is requested again.
 //! 2. Bytes that a reader is waiting for come first. After them the lowest offsets come first, which suits streaming
@@ -11,7 +11,8 @@
 //! 4. Running transfers keep their parts while unassigned bytes remain. After that, a [stalled](STALL) part is
 //!    reassigned and a [slow](SLOW) one is split in half (work stealing). So no reader waits for the slowest holder,
 //!    and only bytes already in flight can arrive twice.
-//! 5. Only complete groups count, each as soon as it is verified.
+//! 5. Bytes count as arrived only in complete groups of 16 KiB, as soon as each group is verified against the hash
+//!    tree.
 //!
 //! BitTorrent requests the rarest pieces first ("Incentives Build Robustness in BitTorrent", section 2.4.2), which
 //! helps when peers have partial files. Here a holder has the whole payload, and readers want its beginning.

@@ -1,8 +1,8 @@
 //! Repair (re-replication and rebalancing): a node compares the payloads that it keeps with those that it should keep.
 //!
 //! A repair round takes payloads from the repair queue and counts the replicas of those that concern this node. The
-//! node then fetches the payloads that it should keep, and starts a handoff for those that their keepers already have.
-//! Uploads, node failures and drains are all handled this way.
+//! node then fetches the payloads that it should keep, and starts a handoff for those that are surplus here because
+//! their assigned nodes (keepers) already have them. Uploads, node failures and drains are all handled this way.
 //!
 //! Fetches are throttled to the repair rate, unless no trusted node has a copy of the payload.
 

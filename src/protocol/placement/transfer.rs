@@ -16,13 +16,13 @@
 //!    that ends early when an absent holder returns. At most [`MAX_WANTS`] are in memory, and the queue is refilled
 //!    from the store when it [runs low](Transfers::is_short). Wants in backoff are evicted first, so unavailable
 //!    payloads do not block others.
-//! 4. Small payloads are batched into one call. The batch may include a payload that the peer is not known to hold, if
-//!    that payload has no likely holder left to try.
+//! 4. Small payloads are batched into one call. If all likely holders of a payload have been tried, it may be added to
+//!    a batch for a peer that is not known to hold it.
 //! 5. A payload for which a client waits has priority, and other peers are tried when its known holders are busy.
 //! 6. If records disagree about a payload's size, one of them is false. Each size is tried in turn.
 //! 7. A large payload that only repair needs is **throttled** to the repair rate. At most [`MAX_THROTTLED`] such
-//!    transfers run at once, each from a different peer, and never all for one payload. The throttle is lifted if a
-//!    reader or an upload needs the payload too.
+//!    transfers run at once, each from a different peer, and one payload never occupies all of them. The throttle is
+//!    lifted if a reader or an upload needs the payload too.
 //! 8. A repair does not start before its scheduled time. Repairs may fill only three quarters of the queue, and are
 //!    evicted from it only when other wants have filled the rest.
 

@@ -9,8 +9,9 @@
 //! 3. the full item list of a partition whose sketch does not decode.
 //!
 //! The initiator then requests and sends records in pages, with several calls in flight. If the merged record differs
-//! from the one received, it is sent back. So a blob that changed on both sides travels once in each direction, and any
-//! other travels once. A node that lacks most of a peer's records copies a [snapshot](crate::sync::snapshot) first.
+//! from the one received, it is sent back. So a record that changed on both sides is sent once in each direction, and
+//! any other differing record is sent only once. A node that lacks most of a peer's records copies a
+//! [snapshot](crate::sync::snapshot) first.
 //!
 //! Invariants:
 //!
@@ -22,8 +23,9 @@
 //! 3. A sketch only decides which records are exchanged. Records are merged, never replaced, so a wrong decoding costs
 //!    only a retry.
 //! 4. The last step cannot fail to decode, so two nodes that stay connected converge.
-//! 5. A reconciliation that waits long for its last few records yields to one with another peer. Otherwise one lost
-//!    message would delay those records for a whole timeout. Records that arrive late are still merged.
+//! 5. A reconciliation that waits long for its last few records gives way to a reconciliation with another peer.
+//!    Otherwise one lost message would delay those records for a whole timeout. Records that arrive late are still
+//!    merged.
 
 mod finding;
 mod serving;

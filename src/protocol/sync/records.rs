@@ -2,7 +2,7 @@
 //!
 //! 1. A read sees every change made on this node, durable or not.
 //! 2. The summary always describes the set including the overlay.
-//! 3. A record that contains a version of this node's own is not sent to peers until that version is durable.
+//! 3. A record that contains a version written by this node is not sent to peers until that version is durable.
 //!
 //! The overlay holds at most [`MAX_PENDING`] records. When it is full the node applies backpressure: it refuses
 //! clients' writes as busy, and leaves peers' records for a later exchange.

@@ -8,7 +8,7 @@
 //!    costs one call per batch, not one per write.
 //! 2. A peer's queue holds at most [`MAX_QUEUED`] records, and as many member claims and suspicions. Anti-entropy
 //!    delivers the rest.
-//! 3. A member's claim is looked up when the call is made, so a queue never sends a stale one.
+//! 3. A member's state (its claim) is looked up when the call is made, not when it is queued, so it is never stale.
 //! 4. After a quiet period, a membership change is sent immediately. Otherwise changes are collected and sent to
 //!    [`FAN_OUT`] peers every [`NEWS_INTERVAL`]. So a thousand nodes that start together do not make a call for every
 //!    claim.

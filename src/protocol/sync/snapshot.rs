@@ -9,7 +9,8 @@
 //! 3. If a page does not arrive, the rest of its stretch is queued again. Nothing is skipped.
 //! 4. Progress is not saved separately. After a crash the node compares partitions again, and skips those of which it
 //!    has at least half.
-//! 5. Space in the overlay is reserved before a page is requested, so no record is dropped on arrival.
+//! 5. Space in the buffer of records that are not yet durable (the overlay) is reserved before a page is requested, so
+//!    no record is dropped on arrival.
 //! 6. A snapshot ends when it is complete, after [`MAX_PAGES`], or when fewer than [`LEAST_GAIN`] records arrived
 //!    within [`MAX_STALL`]. A normal reconciliation follows. It fetches the remainder and sends the records that only
 //!    the new node has.

@@ -2,9 +2,9 @@
 //!
 //! 1. Persists go to the writer in the order in which the core requests them, and are reported as durable in that
 //!    order.
-//! 2. A persist that no client waits for is deferred until an urgent one arrives, for at most [`COMPANY`]. The delivery
-//!    of one message therefore shares a disk write with the next message instead of delaying it. This batching cuts the
-//!    latency of a single client by a third.
+//! 2. A disk write that no client waits for is deferred until an urgent one arrives, for at most [`COMPANY`]. The
+//!    delivery of one message therefore shares a disk write with the next message instead of delaying it. This batching
+//!    cuts the latency of a single client by a third.
 
 use std::collections::VecDeque;
 use std::time::Duration;

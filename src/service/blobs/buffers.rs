@@ -1,6 +1,7 @@
-//! Memory for chunks of bodies, to be reused.
+//! A pool of reusable buffers for the chunks of bodies.
 //!
-//! Fresh memory for a chunk costs more than reading into it, because the system has to provide and clear every page.
+//! Allocating a new buffer costs more than reading into it, because the operating system has to provide and clear every
+//! page.
 //!
 //! 1. A thread keeps at most [`KEPT`] bytes of idle buffers. The rest goes back to the system.
 //! 2. Only the bytes that were read into a buffer are visible.

@@ -4,7 +4,8 @@
 //!    first. A reader waits at most [`FIRST_BYTE`]; the search for a holder continues after that.
 //! 2. A record may come from a dishonest peer. A payload whose size differs from its record is not served.
 //! 3. If there is no space for a payload, it is relayed without being stored ([`Blobs::pass_on`]).
-//! 4. The first read of a payload after a start verifies it. A damaged payload counts as missing.
+//! 4. The first read of a payload after startup verifies its hash. A corrupt payload counts as missing, so it is
+//!    fetched again from another node (read repair).
 
 use std::ops::Range;
 use std::time::Duration;

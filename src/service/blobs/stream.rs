@@ -1,11 +1,12 @@
 //! Streams payload bytes to a reader.
 //!
 //! 1. Memory does not grow with the payload. Each reader has one chunk in flight. Chunks start small and grow while the
-//!    reader keeps up: to 128 KiB if the system has the data in memory, to 1 MiB if it comes from a disk. So many slow
+//!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. So many slow
 //!    readers take little memory.
-//! 2. The worker reads what the system has in memory. The blocking pool reads what has to come from a disk.
-//! 3. If a payload was not read since the start, the blocking pool verifies its bytes before they leave. If they are
-//!    damaged, the body continues at the same byte with data from another node.
+//! 2. Data in the page cache is read on the HTTP worker thread. Data that has to come from a disk is read on the
+//!    blocking thread pool.
+//! 3. If a payload has not been read since startup, the blocking pool verifies its bytes before they are sent. If they
+//!    are corrupt, the body continues at the same byte with data from another node.
 //! 4. A body has exactly the announced length, or it ends with an error that closes the connection.
 
 use std::fs::File;

@@ -2,7 +2,8 @@
 //!
 //! 1. Each payload has one [`Arrival`], shared by all its transfers and readers.
 //! 2. Verified bytes stay in `partial/` as long as the payload is missing. The files stay open while a transfer uses
-//!    them, and for the [`MAX_KEPT`] most recent idle payloads. A transfer that received nothing leaves no files.
+//!    them, and afterwards only for the [`MAX_KEPT`] most recently used payloads. A transfer that received nothing
+//!    leaves no files.
 //! 3. Partial files from before a restart are verified again. This happens when a transfer first needs them, so they do
 //!    not slow down startup.
 //! 4. Partial files are deleted when the payload arrives by another route, or is no longer needed.

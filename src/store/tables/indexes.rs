@@ -3,8 +3,8 @@
 //! 1. A live blob is indexed by time, by name and by GUID, using its winning version. A deleted blob is in the index of
 //!    tombstones. An object in a bucket is in the index of objects instead, so buckets do not flood the lists of blobs.
 //! 2. A blob with concurrent versions is also in the index of conflicts, even if its winner is a tombstone.
-//! 3. The index of names has each name with case and accents [folded]. For word search, it also has the rest of the
-//!    name from each later word on, prefixed with [`WORDS`].
+//! 3. The index of names has each name with case and accents [folded]. For word search, it also has each suffix of the
+//!    name that starts at a later word, prefixed with [`WORDS`].
 
 use std::ops::RangeInclusive;
 

@@ -9,8 +9,8 @@
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
 //! 4. A payload is garbage-collected in the commit in which it has no claim and no pin left. A conditional write of
 //!    this node claims its payload until the write is decided.
-//! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing. Claims that only
-//!    retained it are dropped.
+//! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing. Claims that
+//!    retained it only for a superseded version are dropped.
 //! 6. The usage counters match the tables after every commit.
 
 mod eviction;

@@ -7,7 +7,8 @@
 //! 1. After startup a node is silent until a quorum of voters has reported its progress and what it has seen from this
 //!    node. It does not vote or start a ballot. It accepts its clients' messages but **withholds** them: they are on
 //!    disk and no peer hears of them. When the fence is lifted, the node retransmits the undelivered messages that it
-//!    sent before the restart. It forwards the ordered ones even earlier, because peers may already know them.
+//!    sent before the restart. Those on the ordered channel are forwarded even before the fence is lifted, because
+//!    peers may already know them.
 //! 2. A node replaces its key when peers have seen a message, ballot or vote of its own that it does not remember.
 //! 3. A withheld message gets a new id under the new key, since no peer has seen the old id. A message that was already
 //!    sent keeps its id, and the node relays it like any other node's message.

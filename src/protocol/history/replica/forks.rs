@@ -1,11 +1,12 @@
-//! Fork detection: notices that a peer has a different batch in a decided slot. Paxos prevents this unless a voter lies
-//! or its disk has lost a vote.
+//! Fork (split brain) detection: notices that a peer has a different batch in a decided slot. Paxos prevents this
+//! unless a voter lies or its disk has lost a vote.
 //!
-//! 1. The last [`Link`] of the hash chain is part of the fingerprint, so an exchange reveals a difference. The node
-//!    then asks for the peer's progress, and the answer contains the link of the last slot that both have.
+//! 1. The last [`Link`] of the hash chain is part of the history's fingerprint, which nodes compare in every gossip
+//!    exchange, so a difference is noticed. The node then asks for the peer's progress, and the answer contains the
+//!    link of the last slot that both have.
 //! 2. If that link differs, a binary search finds the first slot that differs. Each call and each answer carries a
 //!    link, so both nodes find that slot.
-//! 3. A fork is only reported. The peer may be lying, so its claim must not stop this node.
+//! 3. A fork is only reported. The peer may be lying, so its report must not stop this node.
 
 use std::collections::BTreeMap;
 

@@ -6,8 +6,8 @@
 //!    decided or delivered in it, or a majority of its first voters has left it and this node has received nothing from
 //!    it.
 //! 3. A node never rejoins a history, because it must not reuse a sequence number there.
-//! 4. If the creating node has met two other nodes, they are voters from the start. Then nothing that is delivered is
-//!    lost with that node, and the others can continue without it.
+//! 4. If the creating node has met two other nodes, they are voters from the start. Losing the creating node then loses
+//!    no delivered message, and the others can continue without it.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Assigns ids to a node's own ordered messages.
 //!
 //! To save latency, a node sends a message while its disk is still writing it. After a crash, peers may therefore know
-//! a message that the disk has lost, and its id must never be reused:
+//! a message that never reached the disk, and that message's id must never be reused:
 //!
 //! 1. The first message after a start is durable before it is sent. A later message is sent only if its number is at
 //!    most [`EARLY`] above the last durable one.

@@ -3,8 +3,8 @@
 //! A node checks these rules before a call or an answer changes any state:
 //!
 //! 1. Every list has a maximum length, and every number lies within the [`Horizon`].
-//! 2. Causal messages and their ids appear only in news and pages, and ordered messages only in batches and forwarded
-//!    lists. So neither channel ever receives an id of the other.
+//! 2. Causal messages and their ids appear only in broadcasts (news) and catch-up pages, and ordered messages only in
+//!    batches and forwarded lists. So neither channel ever receives an id of the other.
 
 use std::collections::BTreeMap;
 

@@ -7,9 +7,12 @@
 //! kind 0      for nodes: charter, terms
 //! kind 1      for a guest: guest, terms
 //! kind 2      the backup of an owner's key: charter
-//! charter     0 for the founder; or 1, the key of the guest's invitation (32), its terms, guest, key (32), signature
-//! (64) terms       until (8), uses (4), signature (64) entrance    the first half of a node id (8), the address
-//! without `http://`, a line feed guest       number (4), votes (1), length of the name (1), name ```
+//! charter     0 for the founder; or 1, the key of the guest's invitation (32), its terms, guest, key (32),
+//!             signature (64)
+//! terms       until (8), uses (4), signature (64)
+//! entrance    the first half of a node id (8), the address without `http://`, a line feed
+//! guest       number (4), votes (1), length of the name (1), name
+//! ```
 
 use std::fmt;
 use std::str::FromStr;

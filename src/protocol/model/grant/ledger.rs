@@ -4,7 +4,8 @@
 //!    byte counter only grows.
 //! 2. A ledger keeps the [`MAX_KEPT`] grants that expire last. This does not depend on the current time, so a wrong
 //!    clock loses nothing.
-//! 3. A grant that a full ledger would not keep counts as revoked, so dropping an entry never revives a token.
+//! 3. If the ledger is full, a grant that expires too early to be kept counts as revoked, so dropping an entry never
+//!    revives a token.
 
 use std::collections::BTreeMap;
 use std::fmt;

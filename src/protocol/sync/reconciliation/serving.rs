@@ -3,7 +3,7 @@
 //! 1. At most [`MAX_SERVED`] peers have a session, called a place. A peer releases its place when it finishes or starts
 //!    over. Another peer may take over a place that has been idle for [`IDLE_TIMEOUT`].
 //! 2. The sketch is copied when a place is assigned, so all cells of a session come from one point in time.
-//! 3. Half of the places are reserved for peers that this node has met.
+//! 3. Half of the places are reserved for peers that have answered a call of this node (verified members).
 //! 4. One answer reads at most [`MAX_SCANNED`] items, so that the core never stalls.
 
 use std::collections::{BTreeMap, VecDeque};
