@@ -22,7 +22,9 @@ pub struct PublicInvitation {
 impl PublicInvitation {
     /// Reads a file with an invitation, or with the whole command that `invite` prints.
     pub fn read(file: &str) -> Result<Self, String> {
-        let bad = |why: &dyn std::fmt::Display| format!("{why}; `gossip-cdn invite --nodes 100 --for 365d > FILE` writes such a file");
+        let bad = |why: &dyn std::fmt::Display| {
+            format!("{why}; `gossip-cdn invite --nodes 100 --for 365d > FILE` creates a valid invitation file")
+        };
         let text = std::fs::read_to_string(file).map_err(|why| bad(&why))?;
         let word = text.split_whitespace().find(|word| word.starts_with(FORMAT));
         let invitation: Invitation =
@@ -46,8 +48,8 @@ impl PublicInvitation {
             return Ok(Join { may_found: false, ..join });
         }
         // A node logs the first 200 characters.
-        let detail = "This network requires its public invitation: start the node once with --join and the text at /invitation of this \
-                      bootstrap node, or with a new data folder.";
+        let detail = "This network requires its public invitation. Start the node once with --join and the text that this \
+            bootstrap node serves at /invitation, or start it with a new data folder.";
         Err(Problem::new(StatusCode::FORBIDDEN, "not-admitted", detail))
     }
 }

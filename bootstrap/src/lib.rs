@@ -68,7 +68,7 @@ pub struct Config {
     /// Name of the cluster; nodes of other clusters are refused
     #[arg(long, value_name = "NAME", default_value = "gossip-cdn")]
     pub cluster: String,
-    /// Host name that clients may use for it, besides IP addresses and localhost; may be repeated
+    /// Host name that clients may use for this node, besides IP addresses and localhost; may be repeated
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
     /// File with an invitation to a closed network (see `gossip-cdn invite`). The invitation is made public, so anyone

@@ -44,8 +44,8 @@ impl Metrics {
             self.members.get_or_create(&[("state", state.name())]).set(count);
         }
         let mut registry = Registry::with_prefix("gossip_cdn_bootstrap");
-        registry.register("joins", "Joins accepted, by outcome", self.joins.clone());
-        registry.register("refusals", "Joins refused, by kind of problem", self.refusals.clone());
+        registry.register("joins", "Accepted join requests, by outcome", self.joins.clone());
+        registry.register("refusals", "Refused join requests, by type of error", self.refusals.clone());
         registry.register("members", "Members known, by state", self.members.clone());
         registry
     }

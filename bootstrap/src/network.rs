@@ -100,7 +100,7 @@ impl Network {
             Err(fault) => {
                 self.registry().keep_unsaved(unsaved);
                 if !self.failed.swap(true, Ordering::Relaxed) {
-                    tracing::error!("the registry cannot be written; the node continues from memory: {fault}");
+                    tracing::error!("the registry cannot be written; keeping it in memory for now: {fault}");
                 }
             }
         }

@@ -74,11 +74,11 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
 /// serialisation and on the bootstrap node describe both.
 #[utoipa::path(
     tag = "network",
-    request_body(content = Object, content_type = "application/json", description = "Envelope of a join, at most 64 KiB"),
+    request_body(content = Object, content_type = "application/json", description = "A join request, at most 64 KiB"),
     responses(
-        (status = 200, description = "Envelope of a list of at most 256 members, and whether the node should create the message history", body = Object, content_type = "application/json"),
+        (status = 200, description = "A list of at most 256 members, and whether the node should create the message history", body = Object, content_type = "application/json"),
         (status = 400, description = "Malformed", content_type = "application/problem+json"),
-        (status = 403, description = "The network has a public invitation, and the node has no admission", content_type = "application/problem+json"),
+        (status = 403, description = "The network has a public invitation, and the node has not been admitted with it", content_type = "application/problem+json"),
         (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json"),
         (status = 413, description = "Too large", content_type = "application/problem+json"),
         (status = 415, description = "Not JSON", content_type = "application/problem+json"),
@@ -99,7 +99,7 @@ pub async fn join(request: HttpRequest, body: Payload, context: Data<Context>) -
     let (taken, mut answer) = context.network.join(join);
     context.metrics.joined(taken);
     if taken != Taken::Renewed {
-        tracing::info!(%id, address, incarnation, ?taken, "a member introduces itself");
+        tracing::info!(%id, address, incarnation, ?taken, "received a join request from a member");
     }
     // A renewal changes nothing on disk and does not wait. A founder must be on disk, or a second one could be named.
     if !context.network.is_saved() {
@@ -108,7 +108,7 @@ pub async fn join(request: HttpRequest, body: Payload, context: Data<Context>) -
     }
     answer.body.founder &= context.network.ready().is_ok();
     if answer.body.founder {
-        tracing::info!(%id, "this member creates the message history");
+        tracing::info!(%id, "this member was chosen to create the message history");
     }
     Ok(HttpResponse::Ok().json(answer))
 }
@@ -122,12 +122,12 @@ fn stalled() -> Problem {
 fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, network: &Network) -> Result<Join, Problem> {
     let cluster = network.cluster();
     if request.content_type() != "application/json" {
-        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", "A join must be application/json."));
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", "A join request must be application/json."));
     }
     let body = body.map_err(|error| {
         let status = error.as_response_error().status_code();
         let kind = if status == StatusCode::PAYLOAD_TOO_LARGE { "too-large" } else { "bad-body" };
-        Problem::new(status, kind, format!("The body cannot be read: {error}. A join has at most {MAX_BODY} bytes."))
+        Problem::new(status, kind, format!("The body cannot be read: {error}. A join request is limited to {MAX_BODY} bytes."))
     })?;
     let malformed = |why: &dyn std::fmt::Display| Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("Not a valid join: {why}."));
     let head: EnvelopeHead = serde_json::from_slice(&body).map_err(|error| malformed(&error))?;
@@ -144,7 +144,7 @@ fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, netwo
     let Envelope { sender, incarnation, body, .. } = serde_json::from_slice::<Envelope<Join>>(&body).map_err(|error| malformed(&error))?;
     check(&body, network.horizon()).map_err(|why| malformed(&why))?;
     if (sender, incarnation) != (body.member.id, body.member.incarnation) {
-        return Err(malformed(&"its member is not its sender"));
+        return Err(malformed(&"the member that it describes is not its sender"));
     }
     Ok(body)
 }
@@ -160,16 +160,16 @@ fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
         }
     }
     if claim.program.as_ref().is_some_and(|program| !program.is_plain()) {
-        return Err(format!("its version is not a word of at most {} bytes", Program::MAX_VERSION));
+        return Err(format!("its version must be a single word of at most {} bytes", Program::MAX_VERSION));
     }
     let found = claim.exchanged.len();
-    if found > MAX_EXCHANGED { Err(format!("it has {found} exchanges, but at most {MAX_EXCHANGED} are allowed")) } else { Ok(()) }
+    if found > MAX_EXCHANGED { Err(format!("it lists {found} gossip exchanges, but at most {MAX_EXCHANGED} are allowed")) } else { Ok(()) }
 }
 
 /// The public invitation to the network, for `gossip-cdn node --join`. A new node asks for it by itself.
 #[utoipa::path(tag = "network", responses(
     (status = 200, description = "The invitation", body = String, content_type = "text/plain"),
-    (status = 204, description = "This bootstrap node has none"),
+    (status = 204, description = "This bootstrap node has no public invitation"),
     (status = 410, description = "It has expired", content_type = "application/problem+json")))]
 #[get("/invitation")]
 pub async fn invitation(context: Data<Context>) -> Result<HttpResponse, Problem> {
@@ -193,8 +193,8 @@ pub async fn network_map(context: Data<Context>) -> Json<Map> {
 
 /// A stream of changes from now on.
 #[utoipa::path(tag = "network", responses((status = 200, body = Change, content_type = "text/event-stream",
-    description = "Events named member and exchanges, with JSON as data. If a reader falls 4096 events behind or reads nothing for ten \
-        seconds, it gets the event dropped, with the reason, and the stream ends.")))]
+    description = "Server-sent events of the types `member` and `exchanges`, with JSON data. A client that falls 4096 events \
+        behind or reads nothing for ten seconds receives a `dropped` event with the reason, and the stream ends.")))]
 #[get("/events")]
 pub async fn events(context: Data<Context>) -> HttpResponse {
     context.streams.open(context.network.changes())

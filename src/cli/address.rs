@@ -69,7 +69,7 @@ impl FromStr for BlobRef {
         // A link may end in the file's name.
         let (id, name) = id.split_once('/').unwrap_or((id, ""));
         if matches!(name, "holders" | "qr" | "versions") {
-            return Err(format!("this is the link of a blob's {name}; remove /{name}"));
+            return Err(format!("this link points to the blob's {name}, not to the blob; remove /{name}"));
         }
         let version = query.split('&').find_map(|pair| pair.strip_prefix("version="));
         let share: Vec<_> = query.split('&').filter(|pair| matches!(pair.split_once('='), Some(("until" | "by" | "sig", _)))).collect();

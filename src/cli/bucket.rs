@@ -61,7 +61,7 @@ enum BucketCommand {
         /// Bucket name
         #[arg(value_parser = name)]
         bucket: String,
-        /// Make it private again
+        /// Make a bucket private again
         #[arg(long)]
         off: bool,
         #[command(flatten)]

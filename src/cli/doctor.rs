@@ -165,7 +165,7 @@ fn clocks(ours: Duration, theirs: Duration) -> Finding {
         true => "the clocks of the node and this machine agree".to_owned(),
         false => format!("the node's clock is {} s {} this machine's", apart.as_secs(), if theirs > ours { "ahead of" } else { "behind" }),
     };
-    let remedy = "synchronise both clocks, for example with NTP: they decide which of two concurrent writes wins";
+    let remedy = "synchronise both clocks, for example with NTP: timestamps decide which of two concurrent writes wins";
     if apart > CLOCK_FAIL {
         Finding::fault("clock", detail, remedy)
     } else if apart > CLOCK_WARN {
@@ -190,7 +190,7 @@ fn version(status: Result<&Value, &CommandError>) -> Finding {
         Ok(Some(theirs)) => Finding::warning(
             "version",
             format!("the node has version {theirs}, this command line {ours}"),
-            "upgrade the older one: most things work between versions, but not all",
+            "upgrade the older one: some features do not work across versions",
         ),
         Ok(None) => Finding::unknown("version", "the node does not report its version"),
         Err(error) => Finding::fault("version", error.to_string(), "check --node, and --token if the node needs one"),
@@ -203,7 +203,7 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
         (Some(0), Some(0)) => Finding::fine("payloads", "no damage was found"),
         (Some(0), Some(found)) => Finding::warning(
             "payloads",
-            format!("{found} were found damaged since the node started, and are replaced or no longer needed"),
+            format!("{found} were found damaged since the node started, and have been repaired or are no longer needed"),
             "check the disk of its data folder: it may damage more payloads",
         ),
         (Some(missing), _) => Finding::fault(
@@ -211,17 +211,18 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
             format!("{missing} are damaged, and no other node has sent a good copy yet"),
             "start a node that has a good copy, or upload the same bytes again; the node keeps requesting them",
         ),
-        (None, _) => Finding::unknown("payloads", "the node does not report damage"),
+        (None, _) => Finding::unknown("payloads", "the node does not report whether payloads are damaged"),
     }
 }
 
 /// Whether the payloads of this node have their copies.
 fn copies(placement: &Value) -> Finding {
-    let Some(copies) = placement["copies"].as_str() else { return Finding::unknown("copies", "the node does not report them") };
+    let Some(copies) = placement["copies"].as_str() else { return Finding::unknown("copies", "the node does not report this information") };
     let [kept, space, short, open] = ["kept_bytes", "space", "short", "open"].map(|name| placement[name].as_u64().unwrap_or(0));
-    let detail = format!("copies={copies}; the node keeps {} in a space of {}", bytes(kept), bytes(space));
+    let detail = format!("copies={copies}; the node uses {} of its {} capacity", bytes(kept), bytes(space));
     if short > 0 {
-        let remedy = "start the nodes that are down; others take over after `away` (see `gossip-cdn settings`), if they have room";
+        let remedy = "start the nodes that are down; otherwise nodes with free space replace their copies after the `away` time \
+            (see `gossip-cdn settings`)";
         Finding::warning("copies", format!("{detail}; {short} payloads have too few copies"), remedy)
     } else if placement["draining"] == true {
         Finding::warning("copies", format!("{detail}; it is being drained"), "`gossip-cdn drain` reports when it can be shut down")
@@ -236,7 +237,7 @@ fn copies(placement: &Value) -> Finding {
 
 fn object_store(shown: &Value) -> Option<Finding> {
     let [there, cached, unsent] = ["bytes", "cached_bytes", "unsent_bytes"].map(|name| bytes(shown[name].as_u64().unwrap_or(0)));
-    let detail = format!("has {there}, of which {cached} are on the disk too; {unsent} wait to be sent");
+    let detail = format!("holds {there}, of which {cached} are cached on the local disk; {unsent} are waiting to be uploaded");
     let remedy = "see the node's log for the reason; the node keeps retrying, and accepts uploads while its disk has room";
     Some(match shown["failing"].as_bool()? {
         true => Finding::fault("payloads", format!("the object store is failing; it {detail}"), remedy),
@@ -276,7 +277,7 @@ fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &Command
     let overbooked = entries(found, "members").filter(|member| member["overbooked"] == true);
     let overbooked: Vec<&str> = overbooked.filter_map(|member| member["id"].as_str()).collect();
     if !overbooked.is_empty() {
-        let detail = format!("{detail}: an invitation was used more often than it allows, by {}", overbooked.join(", "));
+        let detail = format!("{detail}: an invitation was used more often than it allows, by these nodes: {}", overbooked.join(", "));
         Finding::warning("members", detail, "if you do not recognise one of them, remove it with `gossip-cdn expel ID`")
     } else if let Some(address) = shared_address(found) {
         let remedy = "give each node its own address with --advertise: only one of them is reachable at a shared address";
@@ -286,8 +287,11 @@ fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &Command
     } else if count("alive") + count("left") < 2 {
         let is_closed = status.is_ok_and(|status| status["closed"] == true);
         let open = "a single node keeps a single copy: start another one with the same --bootstrap and --cluster";
-        let remedy =
-            if is_closed { "a single node keeps a single copy: `gossip-cdn invite` at the founder admits another one" } else { open };
+        let remedy = if is_closed {
+            "a single node keeps a single copy: run `gossip-cdn invite` on the founder's node to add another one"
+        } else {
+            open
+        };
         Finding::warning("members", format!("{detail}: the node is alone"), remedy)
     } else {
         Finding::fine("members", detail)
@@ -303,21 +307,23 @@ fn shared_address(found: &Value) -> Option<&str> {
 
 /// Whether messages reach all nodes.
 fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &CommandError>) -> Finding {
-    let (Ok(status), Ok(members)) = (status, members) else { return Finding::unknown("messages", "the node does not report them") };
+    let (Ok(status), Ok(members)) = (status, members) else {
+        return Finding::unknown("messages", "the node does not report this information");
+    };
     let (epoch, history) = (&status["epoch"], &status["history"]);
     let (Some(delivered), Some(pending)) = (history["messages"].as_u64(), history["pending"].as_u64()) else {
         return Finding::unknown("messages", "the node does not report its message history");
     };
     let detail = format!("{delivered} delivered, {pending} pending");
     if epoch["history"].is_null() {
-        let remedy = "messages wait until the node joins a history. A new network creates one within seconds; if it does not, start one \
-                      node with --found";
+        let remedy = "messages stay pending until the node joins a message history. A new network creates one within seconds; if \
+            it does not, start one node with --found";
         return Finding::warning("messages", format!("{detail}: the node belongs to no message history"), remedy);
     }
     let forks: Vec<String> = entries(history, "forks").map(fork).collect();
     if !forks.is_empty() {
-        let remedy = "a node is dishonest, or a voter's folder was restored without --restored. Do not rely on the order of messages \
-                      from that slot on; see \"When the history has forked\" in docs/running.md";
+        let remedy = "a node violated the protocol, or a voter's folder was restored without --restored. Do not rely on the order \
+            of messages from that slot on; see \"When the history has forked\" in docs/running.md";
         return Finding::fault("messages", format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
     }
     let votes = |member: &Value| entries(epoch, "voters").any(|voter| *voter == member["id"]);
@@ -331,14 +337,14 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
     } else if alive <= all / 2 {
         Finding::unknown("messages", format!("{detail}, {suspect} suspect: check again in half a minute"))
     } else if let Some(other) = entries(history, "apart").next().and_then(Value::as_str) {
-        let remedy = "messages of one history do not reach the nodes of the other: join them with `gossip-cdn adopt-history ID` on the \
-                      nodes of one";
-        Finding::warning("messages", format!("{detail}; the node has just met nodes of another message history, {other}"), remedy)
+        let remedy = "messages are not delivered between the two histories: run `gossip-cdn adopt-history ID` on the nodes of one \
+            history to move them to the other";
+        Finding::warning("messages", format!("{detail}; the node recently discovered nodes with another message history, {other}"), remedy)
     } else if status["synchronised"] == false {
-        Finding::unknown("messages", format!("{detail}; the node is fetching what it missed"))
+        Finding::unknown("messages", format!("{detail}; the node is fetching the messages that it missed"))
     } else if alive < all && alive <= all / 2 + 1 {
         let remedy = "start the voters that are down. `gossip-cdn forget ID` lets other nodes replace voters that are lost";
-        Finding::warning("messages", format!("{detail}: if one more stops, no message is delivered"), remedy)
+        Finding::warning("messages", format!("{detail}: if one more voter stops, messages can no longer be delivered"), remedy)
     } else {
         Finding::fine("messages", detail)
     }
@@ -349,7 +355,7 @@ fn fork(fork: &Value) -> String {
     let slot = fork["slot"].as_u64().map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
     let ballot = fork["ballot"].as_u64().zip(fork["coordinator"].as_str());
     let ballot = ballot.map(|(round, node)| format!(", which this node received in ballot {round} of node {node}")).unwrap_or_default();
-    format!("node {} has other messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
+    format!("node {} has conflicting messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
 }
 
 /// Whether the node is registered at its bootstrap nodes.
@@ -416,8 +422,8 @@ mod tests {
         let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
         let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
         let finding = history(Ok(&status), Ok(&json!({})));
-        let said =
-            "node a has other messages in slot 7, which this node received in ballot 2 of node c; node b has other messages in a slot";
+        let said = "node a has conflicting messages in slot 7, which this node received in ballot 2 of node c; \
+             node b has conflicting messages in a slot";
         assert!(finding.verdict == Verdict::Fault && finding.detail.ends_with(said), "{finding:?}");
     }
 

@@ -127,7 +127,7 @@ fn destination(output: Option<PathBuf>, blobs: usize) -> Result<Destination, Com
             Ok(Destination::Folder(path))
         }
         Some(path) if path.is_dir() => Ok(Destination::Folder(path)),
-        _ if blobs > 1 => Err(CommandError::Usage("several blobs need a folder: -o DIR/".into())),
+        _ if blobs > 1 => Err(CommandError::Usage("downloading several blobs requires an output folder: use -o DIR/".into())),
         None => Ok(Destination::StandardOutput),
         Some(path) if path.as_os_str() == "-" => Ok(Destination::StandardOutput),
         // A link is followed, so that the file behind it is replaced and not the link.
@@ -173,7 +173,7 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
         }
     }
     Err(CommandError::Conflict(format!(
-        "{} is replaced faster than it can be read; request one version with ?version= in its link",
+        "{} keeps being replaced during the download; add ?version= to its link to request a specific version",
         blob.id
     )))
 }
@@ -201,7 +201,7 @@ impl WantedBlob {
             return Err(CommandError::NotFound(format!("{} is deleted; `gossip-cdn versions {}` lists its versions", blob.id, blob.id)));
         }
         let (Some(size), Some(etag), Some(blake3)) = (entry.size, entry.etag, entry.blake3) else {
-            return Err(CommandError::Failed(format!("the node returned no description of {}", blob.id)));
+            return Err(CommandError::Failed(format!("the node returned no metadata for {}", blob.id)));
         };
         Ok(Self {
             id: blob.id,
@@ -233,13 +233,11 @@ async fn through(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, output:
     let hash = pipe.finish().map_err(|error| CommandError::of_output(&error));
     match fetched {
         Err(Break::Changed) if taken > 0 => {
-            Err(CommandError::Conflict(format!("{} was replaced during the download: do not use what was written", wanted.id)).into())
+            Err(CommandError::Conflict(format!("{} was replaced during the download: discard the output", wanted.id)).into())
         }
         Err(error) => Err(error),
         Ok(()) if wanted.blake3 == hash? => Ok(()),
-        Ok(()) => {
-            Err(CommandError::Failed(format!("the bytes of {} do not match their hash: do not use what was written", wanted.id)).into())
-        }
+        Ok(()) => Err(CommandError::Failed(format!("the bytes of {} do not match their hash: discard the output", wanted.id)).into()),
     }
 }
 

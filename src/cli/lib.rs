@@ -63,7 +63,7 @@ pub enum ClientCommand {
     /// List, create and remove buckets, and make them public
     #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
-    /// List the live versions of a blob and say why the winner won
+    /// List the live versions of a blob and explain which one is served
     #[command(after_help = "Example: gossip-cdn versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Versions(list::BlobArgs),
     /// List the nodes that hold a blob durably
@@ -86,7 +86,7 @@ pub enum ClientCommand {
     /// List the members of the network, as a node sees them
     #[command(after_help = "Example: gossip-cdn members --watch")]
     Members(network::MembersArgs),
-    /// Forget members that are dead or have left and will not come back, on every node
+    /// Remove dead or departed members from the member list of every node
     #[command(after_help = "Example: gossip-cdn forget 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Forget(network::ForgetArgs),
     /// Invite nodes or another owner to a closed network; prints the command to run there

@@ -194,7 +194,7 @@ pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let rows: Vec<_> = entries(&found, "holders").map(|holder| vec![text_of(holder, "id"), text_of(holder, "address")]).collect();
     screen.raw(&table(&rows))?;
     screen.note(&format!(
-        "{} of {} live members are known to hold version {}; {} others were asked",
+        "{} of {} live members are known to hold version {}; {} others were queried",
         rows.len(),
         text_of(&found, "members"),
         text_of(&found, "version"),

@@ -53,7 +53,7 @@ pub struct KeyArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeyCommand {
-    /// Print the key as one line; a node that is started with --join and this line has the key
+    /// Print the owner key as one line; to restore it, pass that line to --join on a node
     Backup(Connection),
 }
 
@@ -75,7 +75,12 @@ impl FromStr for Expelled {
 }
 
 fn name(text: &str) -> Result<String, String> {
-    let rule = || format!("a name has up to {MAX_NAME} lowercase letters, digits and hyphens, starts with a letter, and is not founder");
+    let rule = || {
+        format!(
+            "a name must start with a letter, have at most {MAX_NAME} lowercase letters, digits and hyphens, and \
+        not be `founder`"
+        )
+    };
     is_name(text).then(|| text.to_owned()).ok_or_else(rule)
 }
 
@@ -102,8 +107,8 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
             Expelled::Node(id) => (
                 format!("/members/{id}/expel"),
                 format!(
-                    "{id} is expelled. Its invitation, the tokens and links that it created, and all key pairs of its owner are revoked. \
-                     It keeps its copies of blobs, and possibly the --write-token or its owner's key."
+                    "{id} is expelled. Its invitation, the tokens and links that it created, and all key pairs of its owner are \
+                        revoked. It still has its copies of blobs, and may still have the --write-token or its owner's key."
                 ),
             ),
             Expelled::Guest(name) => {

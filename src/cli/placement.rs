@@ -82,7 +82,7 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: Drain
         if asked % TOLD_EVERY == 0 {
             let kept = number(&shown, "kept");
             let why = if std::mem::replace(&mut told, kept) == kept { delays(&shown) } else { String::new() };
-            screen.note(&format!("{kept} payloads of {} are left{why}", bytes(number(&shown, "kept_bytes"))));
+            screen.note(&format!("{kept} payloads ({}) are left{why}", bytes(number(&shown, "kept_bytes"))));
         }
         tokio::time::sleep(ASK).await;
         shown = client.json("/-/placement").await?;
@@ -109,7 +109,7 @@ fn obstacle(shown: &Value) -> Option<String> {
 /// The nodes for which a drain may be waiting.
 fn delays(shown: &Value) -> String {
     let delay = |node: &Value| match text_of(node, "address") {
-        address if node["live"] == false => Some(format!("; {address} is away: start it, or `gossip-cdn forget` it")),
+        address if node["live"] == false => Some(format!("; {address} is offline: start it, or `gossip-cdn forget` it")),
         address if number(node, "room") < number(shown, "kept_bytes") => Some(format!("; {address} may be too full: add space")),
         _ => None,
     };

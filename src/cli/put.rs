@@ -57,7 +57,7 @@ pub struct PutArgs {
     /// --json has it as "path"; in a pipe, each line is only a link
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Upload into this folder of a bucket, and print one link. Files keep their paths below the folders that you name,
+    /// Upload into this folder of a bucket, and print one link. Files keep their paths relative to the given folders,
     /// and only changed files are sent
     #[arg(long, value_name = "BUCKET[/FOLDER]", conflicts_with = "json")]
     to: Option<KeyRef>,
@@ -70,7 +70,7 @@ pub struct PutArgs {
     /// Seconds to wait for the copies; the blob is stored and replicated in any case
     #[arg(long, value_name = "SECONDS", requires = "copies")]
     timeout: Option<u64>,
-    /// File name to give the blob instead of the path's own
+    /// File name of the blob [default: the last component of the path]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Also upload hidden files and folders, whose names begin with a dot, such as .env and .git
@@ -368,8 +368,9 @@ async fn finish(
     if !response.status().is_success() {
         return Err(client::refusal(response).await);
     }
-    let body =
-        client::collect(response).await.map_err(|cut| CommandError::Failed(format!("stored, but reading the link failed: {cut}")))?;
+    let body = client::collect(response)
+        .await
+        .map_err(|cut| CommandError::Failed(format!("the blob was stored, but the response with its link was cut off: {cut}")))?;
     let stored: Stored = client.parse(&body)?;
     if reading.await.ok() != Some(stored.blake3) {
         return Err(CommandError::Failed(format!(

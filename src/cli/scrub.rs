@@ -19,7 +19,7 @@ const REPLACED_WITHIN: u32 = 60;
 /// Arguments of `scrub`.
 #[derive(Debug, Args)]
 pub struct ScrubArgs {
-    /// Print JSON: the scrub and the damage, as the node's status shows them at the end
+    /// Print the final scrub progress and damage counts as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -121,7 +121,10 @@ pub(crate) async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {
     screen.line(&text_of(&answer, "url"))?;
     screen.note(&format!("The link opens without a token on all your nodes until {}.", text_of(&answer, "until")));
     if answer["private"] == false {
-        screen.note("Without its query string, the link still works after that. Start your nodes with --private to prevent this.");
+        screen.note(
+            "Even after that, anyone can open the blob by removing the link's query string. Start your nodes with \
+            --private to prevent this.",
+        );
     }
     Ok(Tally::default())
 }
@@ -132,5 +135,5 @@ async fn post(client: &Client, path: &str) -> Result<Value, CommandError> {
 
 fn parse_id(text: &str) -> Result<GrantId, &'static str> {
     let id = SignedGrant::read(text).map(|token| token.grant.id).or_else(|| text.parse().ok());
-    id.ok_or("give an id as `gossip-cdn tokens` lists it, or a whole token")
+    id.ok_or("specify a token id from `gossip-cdn tokens`, or the complete token")
 }

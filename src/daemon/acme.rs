@@ -54,7 +54,8 @@ enum AcmeError {
     #[error("{0}; check --tls-name and --acme-directory, and that this machine trusts and can reach the certificate authority")]
     Authority(#[from] instant_acme::Error),
     #[error(
-        "the authority could not confirm the name ({0}); port 443 of that name must reach this node, with no proxy that terminates TLS"
+        "the certificate authority could not validate the host name ({0}); port 443 of that name must reach this node, with no \
+            proxy that terminates TLS"
     )]
     Unconfirmed(String),
     #[error("the authority does not offer the challenge TLS-ALPN-01; choose another authority with --acme-directory")]
@@ -153,7 +154,7 @@ impl Renewer {
         let pem = pem?.into_bytes();
         self.show(Issued::read(&pem).map_err(AcmeError::Unusable)?);
         if let Err(fault) = keep(self.file(), pem).await {
-            tracing::error!("the new certificate is in use, but a restart will lose it: {fault}");
+            tracing::error!("the new certificate is in use, but could not be saved and will be lost on restart: {fault}");
         }
         if self.until_due().is_zero() { Err(AcmeError::Clock) } else { Ok(()) }
     }

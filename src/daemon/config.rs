@@ -453,15 +453,16 @@ fn within<T: PartialOrd + Copy + fmt::Display>(flag: &str, value: T, least: T, m
 
 /// Reads the token from a file of one line. It is not a flag, because other users can read the arguments of a process.
 fn read_token(path: &Path) -> Result<Secret, ConfigError> {
-    let bad =
-        |what: &str| ConfigError(format!("--write-token {}: {what}; put one line of visible ASCII characters into it", path.display()));
+    let bad = |what: &str| {
+        ConfigError(format!("--write-token {}: {what}; the file must contain one line of visible ASCII characters", path.display()))
+    };
     let text = std::fs::read_to_string(path).map_err(|error: io::Error| bad(&error.to_string()))?;
     let token = text.trim();
     if token.is_empty() {
         return Err(bad("there is no token in the file"));
     }
     if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(bad("the token has characters that a header cannot carry"));
+        return Err(bad("the token contains characters that are not allowed in an HTTP header"));
     }
     Ok(Secret(token.into()))
 }

@@ -255,7 +255,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     check_credentials(&config, &store.identity())?;
     if config.audience == Audience::Private && store.identity().node_credentials.is_none() {
         return Err(StartError::Config(
-            "--private hides nothing in an open network, which anybody can join: add --closed or --join".into(),
+            "--private has no effect on privacy in an open network, which anybody can join: add --closed or --join".into(),
         ));
     }
     if let Some(exposure) = config.exposure(store.identity().node_credentials.is_some()) {
@@ -318,7 +318,7 @@ fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> R
 async fn open(config: &NodeConfig, dir: PathBuf) -> Result<(Store, Writer), StartError> {
     if !dir.exists() {
         // An unmounted disk looks the same.
-        tracing::info!(dir = %dir.display(), "there was no data folder: this is a new node");
+        tracing::info!(dir = %dir.display(), "no data folder was found; starting as a new node");
     }
     let options = Options {
         cluster: config.cluster.clone(),
@@ -516,7 +516,8 @@ async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String
         let found = spawn_blocking(move || asked.iter().find_map(|authority| towards(authority, listening.is_ipv4()))).await;
         if let Some(ip) = found.map_err(std::io::Error::other)? {
             let address = SocketAddr::new(ip, listening.port());
-            tracing::info!(%address, "listening on all addresses, advertising the one that faces the bootstrap node or the local network");
+            tracing::info!(%address, "listening on all addresses, advertising the one that has a route to the bootstrap node or \
+                the local network");
             return Ok(format!("http://{address}"));
         }
         if !is_told {

@@ -87,7 +87,7 @@ pub(crate) async fn list_keys(
 /// Creates a private bucket.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
     responses((status = 201, description = "Made", body = BucketResponse),
-        (status = 200, description = "It was there, and stays as it is", body = BucketResponse)))]
+        (status = 200, description = "The bucket already exists and is unchanged", body = BucketResponse)))]
 #[put("/-/buckets/{bucket}")]
 pub(crate) async fn make_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let is_new = service.buckets.make(authorized(&request, &service, Right::Write, &name)?).await?;

@@ -67,18 +67,20 @@ pub(crate) fn refuse_upload(request: &HttpRequest, error: Error, body: Body) -> 
 
 /// The name at the end of a link is not the blob's file name.
 pub(crate) fn other_name() -> Error {
-    Error::NotFound("other-name", "The link ends in a name that the blob does not have. Remove that last part of the link.".to_owned())
+    Error::NotFound("other-name", "The file name at the end of the link does not match the blob. Remove the name from the link.".to_owned())
 }
 
 pub(crate) fn unknown_member(id: NodeId) -> Error {
-    Error::NotFound("unknown-member", format!("This node knows no member {id}; /members lists those it knows."))
+    Error::NotFound("unknown-member", format!("This node does not know any member with the id {id}; see /members for the known members."))
 }
 
 /// Why a member was not forgotten or expelled.
 pub(crate) fn of_removal(error: ForgetError, id: NodeId) -> Error {
     match error {
         ForgetError::Unknown => unknown_member(id),
-        ForgetError::Myself => Error::Conflict("itself", "A node cannot forget or expel itself; stop it, and ask another node.".to_owned()),
+        ForgetError::Myself => {
+            Error::Conflict("itself", "A node cannot forget or expel itself; stop it, and send the request to another node.".to_owned())
+        }
         ForgetError::Live => Error::Conflict(
             "live-member",
             format!("The member {id} may still be alive; stop it, wait until /members shows it as dead or left, and then forget it."),
@@ -91,9 +93,9 @@ pub(crate) fn of_removal(error: ForgetError, id: NodeId) -> Error {
 /// Why a message was not accepted.
 pub(crate) fn of_message(error: SayError) -> Error {
     match error {
-        SayError::Full(why) => Error::Busy(1, format!("This node accepts no messages at the moment: {why}.")),
+        SayError::Full(why) => Error::Busy(1, format!("This node cannot accept messages at the moment: {why}.")),
         SayError::Reserved => {
-            Error::Invalid("reserved-type", "Only nodes send messages of this media type; choose another one.".to_owned())
+            Error::Invalid("reserved-type", "This media type is reserved for internal messages; choose another one.".to_owned())
         }
         SayError::KeyTaken => Error::KeyTaken,
         SayError::Store(error) => Error::Store(error),
@@ -105,11 +107,14 @@ pub(crate) fn of_adoption(error: AdoptError, id: uuid::Uuid) -> Error {
     match error {
         AdoptError::Unknown | AdoptError::Current => Error::NotFound(
             "unknown-history",
-            format!("This node knows no member of the history {id}. The field `apart` in /status lists the other histories."),
+            format!("This node does not know any member of the history {id}. The field `apart` in /status lists the other histories."),
         ),
         AdoptError::Left => Error::Conflict(
             "left-history",
-            format!("This node left the history {id} and cannot join it again; let the nodes of that history adopt this node's."),
+            format!(
+                "This node left the history {id} and cannot join it again; instead, have the nodes of that history adopt this \
+                node's history."
+            ),
         ),
         AdoptError::KeyTaken => Error::KeyTaken,
         AdoptError::Store(error) => Error::Store(error),

@@ -165,7 +165,11 @@ fn mount(routes: &mut Routes<'_>) {
 
 fn info() -> Info {
     let mut info = Info::new("Gossip CDN node", env!("CARGO_PKG_VERSION"));
-    info.description = Some("Blobs under GUIDs: upload to any node, download from every node. Errors are problems (RFC 9457).".to_owned());
+    info.description = Some(
+        "Stores blobs by GUID: upload to any node, download from every node. Errors use the Problem Details \
+        format (RFC 9457)."
+            .to_owned(),
+    );
     info
 }
 

@@ -116,16 +116,22 @@ pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
     if node == me {
         return Ok(index);
     }
-    Err(Error::Invalid("bad-cursor", format!("The cursor belongs to node {node}, but this is node {me}, which has its own order.")))
+    Err(Error::Invalid(
+        "bad-cursor",
+        format!(
+            "The cursor belongs to node {node}, but this is node {me}. A cursor is only valid on \
+        the node that issued it."
+        ),
+    ))
 }
 
 /// Sends a message.
 #[utoipa::path(tag = "messages", params(Manner), request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
-    responses((status = 201, description = "Delivered here; an ordered message is decided, and reads show it as delivered", body = AcceptedMessage),
+    responses((status = 201, description = "Delivered on this node; an ordered message has its final position and is visible to reads", body = AcceptedMessage),
         (status = 202, description = "Durable on this node, but not delivered yet", body = AcceptedMessage),
         (status = 400, description = "Unknown channel, or a text that is not UTF-8", content_type = "application/problem+json"),
         (status = 413, description = "Larger than 64 KiB", content_type = "application/problem+json"),
-        (status = 503, description = "Too many messages wait to be delivered", content_type = "application/problem+json")))]
+        (status = 503, description = "Too many messages are waiting for delivery", content_type = "application/problem+json")))]
 #[post("/messages")]
 pub(crate) async fn say(
     _may: MayWrite,
@@ -181,7 +187,7 @@ fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
     let waits = match manner.wait.as_deref() {
         None => channel == Channel::Ordered,
         Some("delivered") => true,
-        Some(_) => return bad("wait must be delivered, or left out."),
+        Some(_) => return bad("`wait` must be `delivered` or be omitted."),
     };
     Ok((channel, waits.then_some(timeout)))
 }
@@ -205,7 +211,7 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
 
 /// Reads the history, in the order in which this node delivered it.
 #[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page", body = HistoryPage),
-    (status = 400, description = "Not a cursor, or one of another node", content_type = "application/problem+json")))]
+    (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/messages")]
 pub(crate) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let told = service.driver.status().await?;
@@ -262,7 +268,7 @@ pub(crate) async fn one(id: Path<String>, service: Data<Service>) -> Result<Http
     let found = found.or(undelivered.map(|message| (message, None)));
     let (message, place) = found
         .filter(|(message, _)| !message.is_internal())
-        .ok_or_else(|| Error::NotFound("unknown-message", format!("This node knows no message {id}.")))?;
+        .ok_or_else(|| Error::NotFound("unknown-message", format!("This node does not know any message with the id {id}.")))?;
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(describe(message, place, me)))
 }
 
@@ -270,9 +276,9 @@ pub(crate) async fn one(id: Path<String>, service: Data<Service>) -> Result<Http
 ///
 /// The old history is set aside. Messages that were not delivered in it are sent again in the new one.
 #[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `apart` in /status")), responses(
-    (status = 204, description = "The node belongs to the history, durably"),
+    (status = 204, description = "The node has joined the history and saved the change"),
     (status = 400, description = "Not the id of a history", content_type = "application/problem+json"),
-    (status = 404, description = "This node knows no member of that history", content_type = "application/problem+json"),
+    (status = 404, description = "This node does not know any member of that history", content_type = "application/problem+json"),
     (status = 409, description = "The node left that history before", content_type = "application/problem+json")))]
 #[put("/messages/history/{id}")]
 pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {

@@ -39,8 +39,8 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "uploads.js" "placement.js"));
 
 /// The content for a client that may not read.
-const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node belongs to a closed network. Its page needs a token, and scripts \
-                      to send it.</p>";
+const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node belongs to a closed network. To use this page, enable \
+    JavaScript and enter a token.</p>";
 
 const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 
@@ -80,8 +80,8 @@ async fn content(service: &Service, origin: &str) -> Result<String, Error> {
 /// The answer to a form: a page with the links.
 pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[BlobResponse]) -> HttpResponse {
     let body = format!(
-        "<h1>Stored</h1><p class=\"lead\">On the disk of this node, and spreading to all others.</p><section class=\"card\">{}</section>\
-         <p><a href=\"/\">Back to the node</a></p>",
+        "<h1>Stored</h1><p class=\"lead\">Saved on this node and replicating to the others.</p><section \
+            class=\"card\">{}</section><p><a href=\"/\">Back to the node</a></p>",
         blob_list(blobs)
     );
     Page { title: "Stored · Gossip CDN", whose: "", script: None, body: &body, foot: FOOT }.respond(ASSETS, answer)

@@ -177,7 +177,7 @@ impl Driver {
                 node.resume(self.core.node.counters());
                 self.core.succeed(node, self.store.generation());
             }
-            Err(fault) => tracing::warn!(%fault, "the store is open again, but it cannot be read"),
+            Err(fault) => tracing::warn!(%fault, "the store was reopened, but it cannot be read"),
         }
     }
 

@@ -111,7 +111,7 @@ pub async fn public_invitation(address: &str) -> Option<Result<Invitation, Strin
     let request = built(Connector::new()).get(format!("{address}/invitation")).force_close();
     let Answered { status, content_type, body } = send(request, Bytes::new(), CONNECT_TIMEOUT, MAX_BODY).await.ok()?;
     if let CallError::Refused(why) = fault_of(status, content_type.as_ref(), &body) {
-        return Some(Err(format!("--bootstrap {address} answers {why}")));
+        return Some(Err(format!("--bootstrap {address} refused the request: {why}")));
     }
     let invitation = str::from_utf8(&body).ok()?.trim().parse().ok()?;
     tracing::info!(address, "the bootstrap node has a public invitation");

@@ -86,7 +86,7 @@ impl Call {
             validation::check_plain(self)?;
         }
         if self.header("x-amz-expected-bucket-owner").is_some_and(|owner| Some(owner) != self.owner().id.as_deref()) {
-            return Err(api_error!(AccessDenied, "The bucket has another owner than the request expects."));
+            return Err(api_error!(AccessDenied, "The bucket owner does not match the expected owner in the request."));
         }
         // The node makes this bucket at its first use. At the start it may not have heard yet that the bucket is there.
         if let Some(first) = self.service.settings.bucket.as_deref().filter(|first| bucket.is_none_or(|bucket| bucket == *first)) {

@@ -32,7 +32,7 @@ impl Call {
         match self.header("x-amz-acl") {
             Some("private") => Ok(false),
             Some("public-read") => Ok(true),
-            _ => Err(api_error!(NotImplemented, "The only access control lists here are the canned private and public-read.")),
+            _ => Err(api_error!(NotImplemented, "Only the canned ACLs private and public-read are supported.")),
         }
     }
 
@@ -62,7 +62,7 @@ pub(super) async fn create_bucket(call: &Call, request: S3Request<dto::CreateBuc
     let name = &request.input.bucket;
     Object::new(name, "").validate().map_err(Error::Object)?;
     if request.input.object_lock_enabled_for_bucket == Some(true) {
-        return Err(api_error!(NotImplemented, "This node has no object lock."));
+        return Err(api_error!(NotImplemented, "This node does not support Object Lock."));
     }
     let is_public = request.input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
     if is_public {
@@ -105,7 +105,7 @@ pub(super) async fn get_object_lock_configuration(
     call: &Call,
     request: S3Request<dto::GetObjectLockConfigurationInput>,
 ) -> Answer<dto::GetObjectLockConfigurationOutput> {
-    call.bucket(&request.input.bucket).and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node has no object lock.")))
+    call.bucket(&request.input.bucket).and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node does not support Object Lock.")))
 }
 
 pub(super) async fn get_bucket_acl(call: &Call, request: S3Request<dto::GetBucketAclInput>) -> Answer<dto::GetBucketAclOutput> {

@@ -72,7 +72,7 @@ impl Algorithm {
         let known = Self::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
         known
             .map(Some)
-            .ok_or_else(|| api_error!(InvalidRequest, "This node knows the checksums CRC32, CRC32C, CRC64NVME, SHA1 and SHA256."))
+            .ok_or_else(|| api_error!(InvalidRequest, "This node supports the checksums CRC32, CRC32C, CRC64NVME, SHA1 and SHA256."))
     }
 }
 
@@ -183,7 +183,7 @@ pub(super) fn cut(error: StdError) -> ApiError {
     match error.to_string() {
         why if why.contains("Sha256Mismatch") => bad_digest("x-amz-content-sha256"),
         why if why.contains("SignatureMismatch") => {
-            api_error!(SignatureDoesNotMatch, "A frame has a wrong signature; nothing was written.")
+            api_error!(SignatureDoesNotMatch, "A chunk of the body has an invalid signature; nothing was written.")
         }
         why if why.contains("timed out") => api_error!(RequestTimeout, "The body arrived too slowly; nothing was written."),
         why => api_error!(IncompleteBody, "The body cannot be read to its end ({why}); nothing was written."),

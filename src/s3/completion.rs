@@ -69,7 +69,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
 /// The parts that the client names, if they can make an object.
 fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<StoredPart>, ApiError> {
     if !named.is_sorted_by_key(|part| part.part_number) {
-        return Err(api_error!(InvalidPartOrder, "List the parts in the order of their numbers."));
+        return Err(api_error!(InvalidPartOrder, "The parts must be listed in ascending order of part number."));
     }
     // A client that sent a part again may list it again. The last entry counts.
     let named = named.chunk_by(|one, other| one.part_number == other.part_number).filter_map(<[_]>::last);
@@ -82,7 +82,7 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
     let (_, others) = parts.split_last().ok_or_else(|| api_error!(MalformedXML, "List at least one part."))?;
     match others.iter().find(|part| part.size < MIN_PART) {
-        Some(part) => Err(api_error!(EntityTooSmall, "Part {} has less than 5 MiB, and is not the last.", part.number)),
+        Some(part) => Err(api_error!(EntityTooSmall, "Part {} is smaller than 5 MiB. Only the last part may be smaller.", part.number)),
         None => Ok(parts),
     }
 }
@@ -117,8 +117,11 @@ fn sum_of_sums(algorithm: Algorithm, parts: &[StoredPart]) -> Result<Option<(Str
     let mut checksummer = Checksummer::new(Some(algorithm));
     for part in parts {
         let sum = part.system_metadata.get(algorithm.header()).and_then(|sum| STANDARD.decode(sum).ok());
-        checksummer
-            .update(&sum.ok_or_else(|| Error::Part(format!("Part {} has a different kind of checksum than its upload.", part.number)))?);
+        checksummer.update(
+            &sum.ok_or_else(|| {
+                Error::Part(format!("Part {} uses a different checksum algorithm than the multipart upload.", part.number))
+            })?,
+        );
     }
     Ok(checksummer.finish().map(|(name, sum)| (name, format!("{sum}-{}", parts.len()))))
 }

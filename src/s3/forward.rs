@@ -55,7 +55,11 @@ pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), ApiError> {
             () = death => {}
         }
     }
-    Err(api_error!(ServiceUnavailable, "The node {node} has this upload and does not answer. Try again, or begin a new upload."))
+    Err(api_error!(
+        ServiceUnavailable,
+        "The node {node}, which holds this multipart upload, is not responding. Try again, or \
+        start a new upload."
+    ))
 }
 
 /// The uploads under a prefix, at this node and at all that answer. A node that asks gets those of this one, as JSON.

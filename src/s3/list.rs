@@ -36,7 +36,7 @@ struct AnswerPage {
 /// The length of a page, if the client asks for at most so many entries.
 pub(super) fn limit(most: Option<i32>) -> Result<usize, ApiError> {
     let most = most.map_or(Ok(MAX_PAGE), usize::try_from);
-    most.map(|most| most.min(MAX_PAGE)).map_err(|_| api_error!(InvalidArgument, "The length of a page cannot be negative."))
+    most.map(|most| most.min(MAX_PAGE)).map_err(|_| api_error!(InvalidArgument, "The page size cannot be negative."))
 }
 
 impl Listing {

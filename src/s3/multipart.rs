@@ -43,7 +43,7 @@ async fn put_part(
     trailers: Option<TrailingHeaders>,
 ) -> Result<Metadata, ApiError> {
     let number = number.try_into().ok().filter(|number| (1..=MAX_PARTS).contains(number));
-    let number = number.ok_or_else(|| api_error!(InvalidArgument, "Parts have the numbers 1 to {MAX_PARTS}."))?;
+    let number = number.ok_or_else(|| api_error!(InvalidArgument, "Part numbers must be between 1 and {MAX_PARTS}."))?;
     let mut part = upload.write_part().await.map_err(upload_error)?;
     while let Some(chunk) = chunks.next().await {
         part = part.write(&intake.take(chunk)?).await.map_err(upload_error)?;
@@ -69,10 +69,10 @@ pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::Upload
     let range = match copy_source_range.as_deref().map(dto::Range::parse) {
         None => 0..size,
         Some(Ok(dto::Range::Int { last: Some(last), .. })) if last >= size => {
-            return Err(api_error!(InvalidRange, "The source has {size} bytes."));
+            return Err(api_error!(InvalidRange, "The copy range is outside the source object, which has {size} bytes."));
         }
         Some(Ok(dto::Range::Int { first, last: Some(last) })) if first <= last => first..last + 1,
-        Some(_) => return Err(api_error!(InvalidArgument, "Write the range of a copy as bytes=first-last.")),
+        Some(_) => return Err(api_error!(InvalidArgument, "The copy source range must have the form bytes=first-last.")),
     };
     let bytes = read::bytes(call, &found, range.clone()).await?;
     let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.system_metadata)).await?;

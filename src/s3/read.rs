@@ -39,7 +39,7 @@ pub(super) fn check_name(key: &str, version: Option<&str>) -> Result<(), ApiErro
     match version {
         _ if key.is_empty() => Err(api_error!(InvalidArgument, "A key cannot be empty.")),
         None | Some(NO_VERSION | "") => Ok(()),
-        Some(_) => Err(api_error!(NoSuchVersion, "Buckets have no versioning here. Leave the version out.")),
+        Some(_) => Err(api_error!(NoSuchVersion, "Bucket versioning is not supported. Omit the version id.")),
     }
 }
 
@@ -93,7 +93,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
         (None, None) => (None, None),
         (Some(range), None) => (Some(range.check(*size).map_err(|_| Error::Range(*size))?), None),
         (None, Some(number)) => part_of(found, number, &mut headers)?.unzip(),
-        (Some(_), Some(_)) => return Err(api_error!(InvalidRequest, "Ask for a range or for a part, not for both.")),
+        (Some(_), Some(_)) => return Err(api_error!(InvalidRequest, "A request cannot specify both a range and a part number.")),
     };
     let is_wanted = range.is_none() && call.header("x-amz-checksum-mode").is_some();
     for (name, value) in

@@ -43,7 +43,7 @@ pub fn is_s3(request: &HttpRequest) -> bool {
 pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     let headers = call.request.headers();
     if let Some(name) = ["content-type", "date", "x-amz-date"].into_iter().find(|name| headers.get_all(*name).count() > 1) {
-        return Err(api_error!(InvalidArgument, "A request may have only one header {name}."));
+        return Err(api_error!(InvalidArgument, "A request may have only one {name} header."));
     }
     if let Some((name, _)) =
         headers.iter().find(|(name, value)| name.as_str().starts_with("x-amz-") && str::from_utf8(value.as_bytes()).is_err())
@@ -82,7 +82,7 @@ fn check_signature(call: &Call) -> Result<(), ApiError> {
         },
         None if in_query_4 => {
             let life = call.parameter("X-Amz-Expires").and_then(|life| life.parse().ok()).filter(|life| (1..=MAX_PRESIGNED).contains(life));
-            life.ok_or_else(|| api_error!(AccessDenied, "A presigned URL must last between a second and a week."))?;
+            life.ok_or_else(|| api_error!(AccessDenied, "A presigned URL must be valid for between one second and one week."))?;
             check_signed(call, call.parameter("X-Amz-SignedHeaders").unwrap_or_default())
         }
         None => Ok(()),

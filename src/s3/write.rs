@@ -39,7 +39,9 @@ pub(super) fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object,
     match call.header("content-type").filter(|declared| !declared.is_empty()) {
         None => Ok((object, media::media_type(None, Some(key))?)),
         Some(declared) if declared.len() <= MAX_TEXT && !declared.contains(char::is_control) => Ok((object, declared.to_owned())),
-        Some(_) => Err(api_error!(InvalidArgument, "Content-Type may have {MAX_TEXT} bytes, and no control character.")),
+        Some(_) => {
+            Err(api_error!(InvalidArgument, "Content-Type must be at most {MAX_TEXT} bytes long and must not contain control characters."))
+        }
     }
 }
 

@@ -62,7 +62,7 @@ fn methods(item: &PathItem) -> Vec<Method> {
 ///
 /// If the process cannot serve, the answer says why. No restart is needed: the process continues by itself when it can.
 #[utoipa::path(tag = "service", responses(
-    (status = 200, description = "The process is running: ok, or the reason why it cannot serve", body = String, content_type = "text/plain"),
+    (status = 200, description = "The process is running; the body is `ok`, or the reason why it cannot serve requests", body = String, content_type = "text/plain"),
 ))]
 #[get("/healthz")]
 pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
@@ -75,7 +75,7 @@ pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
 /// Tells whether the process can serve.
 #[utoipa::path(tag = "service", responses(
     (status = 200, description = "The process can serve", body = String, content_type = "text/plain"),
-    (status = 503, description = "The process cannot serve; the detail says why", content_type = "application/problem+json"),
+    (status = 503, description = "The process cannot serve requests; `detail` gives the reason", content_type = "application/problem+json"),
 ))]
 #[get("/readyz")]
 pub async fn readyz(ready: Data<Ready>) -> Result<HttpResponse, Problem> {

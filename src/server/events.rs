@@ -114,7 +114,7 @@ impl<S: Source> Reader<S> {
     async fn next(mut self) -> Option<(Bytes, Option<Self>)> {
         let waited = self.given.elapsed();
         if waited >= SLOW {
-            tracing::info!(seconds = waited.as_secs(), "a reader of events read nothing for too long and is dropped");
+            tracing::info!(seconds = waited.as_secs(), "disconnected an event stream client that stopped reading");
             let go_on = match &self.last {
                 Some(last) => format!("continue with Last-Event-ID: {last}"),
                 None => "get the current state, then listen again".to_owned(),
@@ -182,7 +182,7 @@ impl<T: Clone + 'static> Source for Listener<T> {
         match self.changes.recv().await {
             Ok(change) => Next::Event((self.event)(&change)),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
-                tracing::info!(missed, "a reader of events is too slow and is dropped");
+                tracing::info!(missed, "disconnected an event stream client that was too slow");
                 Next::Dropped(format!("You read too slowly and missed {missed} events: get the current state, then listen again."))
             }
             Err(broadcast::error::RecvError::Closed) => Next::Over,

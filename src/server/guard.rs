@@ -63,7 +63,10 @@ impl Hosts {
             return Ok(());
         }
         let host: String = split(host).map_or_else(|| host.to_owned(), |(name, _)| name).chars().take(80).collect();
-        let detail = format!("This node does not answer to the name {host:?}. Use its IP address, or start it with --host and that name.");
+        let detail = format!(
+            "This node does not accept requests for the host name {host:?}. Use its IP address, or start it with \
+            --host and that name."
+        );
         Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "host", detail))
     }
 }
@@ -106,8 +109,8 @@ impl Origins {
         if origin.to_str().is_ok_and(|origin| self.allow(origin, host)) {
             return Ok(());
         }
-        let detail = "Pages of other origins may not change anything here. For the node's own page behind a proxy, set --public-url; to \
-                      allow another page, set --allow-origin.";
+        let detail = "Cross-origin writes are not allowed. If the web UI is behind a proxy, set --public-url; to allow another \
+            site, set --allow-origin.";
         Err(Problem::new(StatusCode::FORBIDDEN, "origin", detail))
     }
 }

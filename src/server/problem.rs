@@ -149,7 +149,7 @@ impl Problem {
         } else if status.is_server_error() {
             "An internal error occurred. The log of this node has details under the request id."
         } else {
-            "The server cannot answer this request as it is."
+            "The server cannot process this request."
         };
         Self::new(status, kind(status), detail)
     }

@@ -68,7 +68,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     listener.map_err(|error| {
         let kind = error.kind();
         let why = if kind == io::ErrorKind::AddrInUse {
-            "another process listens there".to_owned()
+            "another process is using that address".to_owned()
         } else if kind == io::ErrorKind::PermissionDenied {
             "permission denied".to_owned()
         } else if kind == io::ErrorKind::AddrNotAvailable {
@@ -172,6 +172,6 @@ mod tests {
         let address = first.local_addr().unwrap();
         let error = listen(address).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
-        assert_eq!(error.to_string(), format!("cannot listen on {address}: another process listens there"));
+        assert_eq!(error.to_string(), format!("cannot listen on {address}: another process is using that address"));
     }
 }

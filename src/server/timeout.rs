@@ -41,7 +41,7 @@ impl fmt::Display for ClientTimeout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { idle, rate } = self;
         write!(f, "no data for {} seconds", idle.as_secs_f64())?;
-        if *rate == 0 { Ok(()) } else { write!(f, ", or less than {rate} bytes a second for longer") }
+        if *rate == 0 { Ok(()) } else { write!(f, ", or an average rate below {rate} bytes per second") }
     }
 }
 

@@ -115,7 +115,7 @@ impl AnyNode {
 
 /// Nodes speak TLS 1.3 only, so there is no signature of an older version.
 fn outdated() -> Error {
-    Error::General("a signature of TLS 1.2 in a connection of TLS 1.3".to_owned())
+    Error::General("received a TLS 1.2 signature on a TLS 1.3 connection".to_owned())
 }
 
 impl ServerCertVerifier for AnyNode {

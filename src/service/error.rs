@@ -170,31 +170,33 @@ impl Error {
         match self {
             Self::Invalid(code, why) => (K::Invalid, *code, why.clone()),
             Self::Object(why) => (K::InvalidObject(*why), "bad-object", format!("Nothing was written: {why}.")),
-            Self::UnknownBlob => (K::NotFound, "unknown-blob", "This node knows no blob with that id.".into()),
+            Self::UnknownBlob => (K::NotFound, "unknown-blob", "This node does not know any blob with that id.".into()),
             Self::UnknownPath => (K::NotFound, "not-found", "There is nothing at this path.".into()),
             Self::UnknownBucket => (K::UnknownBucket, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into()),
             Self::UnknownKey => (K::NotFound, "unknown-key", "This bucket has no file or folder of that name.".into()),
             Self::UnknownVersion => (K::NotFound, "unknown-version", "That version is not live or has no payload; /blobs/{id}/versions lists the live versions.".into()),
-            Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "This key has no upload with that id. It was completed or aborted, or received no part for a week.".into()),
+            Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "This key has no upload with that id. It was completed, \
+                was aborted, or expired after a week of inactivity.".into()),
             Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),
             Self::Deleted(version) => (K::Deleted(*version), "deleted", format!("The blob was deleted by version {version}.")),
             Self::BucketNotEmpty => (K::BucketNotEmpty, "bucket-not-empty", "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`.".into()),
             Self::Conflict(code, why) => (K::Conflict, *code, why.clone()),
             Self::Precondition(current) => (K::Precondition(*current), "precondition", "The precondition failed. The ETag header, if there is one, identifies the current content.".into()),
-            Self::Digest(name) => (K::Digest, "digest-mismatch", format!("The body does not match the {name} of the request; nothing was published.")),
+            Self::Digest(name) => (K::Digest, "digest-mismatch", format!("The body does not match the {name} of the request; nothing was written.")),
             Self::Part(why) => (K::InvalidPart, "bad-part", why.clone()),
             Self::Range(size) => (K::Range(*size), "range", format!("The range is outside the payload of {size} bytes.")),
             Self::TooLarge(most) => (K::TooLarge, "too-large", format!("The upload is larger than {most} bytes, the limit of this node (--max-blob).")),
             Self::MessageTooLarge => (K::TooLarge, "too-large", format!("A message may have at most {MAX_BODY} bytes; upload larger content as a blob.")),
-            Self::ContentCoding => (K::UnsupportedCoding, "content-coding", "Only objects in buckets keep a Content-Encoding; send the bytes decoded.".into()),
-            Self::BodyStalled(limits) => (K::Timeout, "body-stalled", format!("The body arrived too slowly: {limits}; nothing was published.")),
-            Self::BodyCut(_) => (K::IncompleteBody, "body-cut", "The body ended early; nothing was published.".into()),
+            Self::ContentCoding => (K::UnsupportedCoding, "content-coding", "Content-Encoding is only supported for objects in buckets; send the body without encoding.".into()),
+            Self::BodyStalled(limits) => (K::Timeout, "body-stalled", format!("The body arrived too slowly: {limits}; nothing was written.")),
+            Self::BodyCut(_) => (K::IncompleteBody, "body-cut", "The body ended early; nothing was written.".into()),
             Self::DiskFull => (K::Full, "disk-full", "The disk of this node is full except for its reserve, or its --space is used up; downloads and deletes still work.".into()),
             Self::NoPlace(why) => (K::Full, "no-place", why.to_string()),
-            Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This node is receiving as many uploads as it accepts at once (--max-uploads); try again later.".into()),
+            Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This node has reached its limit of concurrent uploads (--max-uploads); try again later.".into()),
             Self::Busy(seconds, why) => (K::Busy(*seconds), "busy", why.clone()),
-            Self::NoMajority => (K::Unavailable(1), "no-majority", "A conditional write needs a majority of the voters, and this node cannot reach one; nothing was written. Try \
-                 again, or at another node; `gossip-cdn doctor` says what is missing.".into()),
+            Self::NoMajority => (K::Unavailable(1), "no-majority", "A conditional write needs a majority of the voters, and this \
+                node cannot reach one; nothing was written. Try again later or on another node; `gossip-cdn doctor` says what is \
+                missing.".into()),
             Self::Undecided => (K::Undecided, "undecided", "The voters have not decided this write yet, and it may still succeed. Repeat it with the same Idempotency-Key to \
                  learn the result.".into()),
             Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
@@ -252,20 +254,23 @@ impl From<LedgerError> for Error {
             LedgerError::Full => Self::Conflict(
                 "too-many-tokens",
                 format!(
-                    "{MAX_CURRENT} tokens have not expired yet, revoked ones included. Use one that is valid, or wait until one expires."
+                    "The limit of {MAX_CURRENT} unexpired tokens, including revoked ones, has been reached. Use an existing \
+                        token, or wait until one expires."
                 ),
             ),
             LedgerError::Unknown => Self::NotFound(
                 "unknown-token",
-                "This node knows no token with that id. Check `gossip-cdn tokens`, or ask the node that issued it.".to_owned(),
+                "This node does not know any token with that id. Check `gossip-cdn tokens`, or ask the node that issued it.".to_owned(),
             ),
-            LedgerError::Spent(left) => Self::Quota(
-                "token-spent",
-                format!("This token may upload only {left} more bytes; nothing was published. Ask for a new one."),
-            ),
+            LedgerError::Spent(left) => {
+                Self::Quota("token-spent", format!("This token may upload only {left} more bytes; nothing was written. Ask for a new one."))
+            }
             LedgerError::TooManyNodes => Self::Quota(
                 "token-spread",
-                format!("A token with an upload quota works at up to {MAX_COUNTING} nodes. Use one of the nodes that it has used before."),
+                format!(
+                    "A token with an upload quota can be used on at most {MAX_COUNTING} nodes. Use a node where it has been \
+                    used before."
+                ),
             ),
             LedgerError::Store(error) => Self::Store(error),
         }
@@ -278,7 +283,7 @@ impl From<LayoutError> for Error {
             LayoutError::Guest => Self::OtherOwner("Only the founder's nodes can change the settings of a network: ask the founder."),
             LayoutError::AllCopies => Self::Invalid(
                 "all-copies",
-                "With copies=all no node can hand off a copy. Set a number first: `gossip-cdn settings copies=3`.".to_owned(),
+                "A node cannot be drained while the network has copies=all. Set a number first: `gossip-cdn settings copies=3`.".to_owned(),
             ),
             LayoutError::Stopped => Self::Stopped,
         }
@@ -322,11 +327,13 @@ impl From<WriteError> for Error {
             WriteError::Undecided => Self::Undecided,
             WriteError::Busy => Self::Busy(1, "Too many writes are waiting for the disk.".to_owned()),
             WriteError::StampsExhausted => {
-                bad("stamps-exhausted", "A version of this blob has the highest possible stamp; write under another id.")
+                bad("stamps-exhausted", "This blob has reached the highest possible version timestamp; upload it under another id.")
             }
-            WriteError::HistoryTooLong => {
-                bad("history-too-long", "Too many nodes have written this blob for one vector clock; write under another id.")
-            }
+            WriteError::HistoryTooLong => bad(
+                "history-too-long",
+                "This blob has been written by more nodes than its vector clock can track; upload it \
+                    under another id.",
+            ),
             WriteError::OtherOwner => {
                 Self::OtherOwner("This GUID belongs to another owner, and only that owner's nodes can replace or delete it.")
             }

@@ -40,7 +40,10 @@ impl Service {
         if wanted > 1
             && let Some(most) = self.replication_factor().await?.filter(|most| wanted > *most)
         {
-            let detail = format!("This network has copies={most}. Ask for no more, or run `gossip-cdn settings copies={wanted}`.");
+            let detail = format!(
+                "This network has copies={most}. Request at most that many copies, or run `gossip-cdn settings \
+                copies={wanted}`."
+            );
             return Err(Error::Invalid("too-many-copies", detail));
         }
         Ok(())

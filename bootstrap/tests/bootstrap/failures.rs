@@ -142,7 +142,7 @@ fn what_cannot_start_ends_with_2_and_one_sentence() {
     let bootstrap = Bootstrap::start(dir.path());
     let address = bootstrap.address.to_string();
     let text = usage(&run(&["--listen", &address], &other.path().join("unborn")), "--listen: ");
-    assert!(text.contains(&address) && text.contains("another process listens there") && text.contains("port 0"), "{text}");
+    assert!(text.contains(&address) && text.contains("another process is using that address") && text.contains("port 0"), "{text}");
     assert!(!other.path().join("unborn").exists(), "the folder is untouched");
     usage(&run(&["--listen", "127.0.0.1:0"], dir.path()), "--data ");
     usage(&run(&["--listen", "127.0.0.1:0", "--log", "gossip=loud"], other.path()), "--log: ");

@@ -39,7 +39,7 @@ impl FolderUpload<'_> {
         // Only an upload tells how many copies there are.
         let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
         let present =
-            present.inspect_err(|error| screen.note(&format!("sending all files, because the node returned no listing: {error}")));
+            present.inspect_err(|error| screen.note(&format!("sending all files, because the existing ones could not be listed: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
         screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
         if self.publishes && bucket["public"] == false {
@@ -57,10 +57,15 @@ impl FolderUpload<'_> {
     fn paths(&self) -> Result<BTreeSet<&str>, CommandError> {
         let mut paths = BTreeSet::new();
         for source in &self.sources {
-            let path =
-                source.below.as_deref().ok_or_else(|| CommandError::Usage("standard input needs a --name to go into a bucket".into()))?;
+            let path = source
+                .below
+                .as_deref()
+                .ok_or_else(|| CommandError::Usage("uploading standard input to a bucket requires --name".into()))?;
             if !paths.insert(path) {
-                return Err(CommandError::Usage(format!("two files would become {}: upload them to different folders", printable(path))));
+                return Err(CommandError::Usage(format!(
+                    "two files would have the same key {}: upload them to different folders",
+                    printable(path)
+                )));
             }
         }
         Ok(paths)

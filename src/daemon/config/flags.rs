@@ -108,11 +108,11 @@ pub struct NodeArgs {
     /// In a closed network: accept tokens sent over plain HTTP from public addresses, where others can read them
     #[arg(long, env = "GOSSIP_CDN_PLAIN_TOKENS", value_parser = BoolishValueParser::new())]
     pub(super) plain_tokens: bool,
-    /// The data folder is a copy or was restored from a backup: keep the blobs, generate a new key. For one start only
+    /// The data folder is a copy or was restored from a backup: keep the blobs, generate a new key. Pass it only once
     #[serde(skip)]
     #[arg(long)]
     pub(super) restored: bool,
-    /// Replace the key of this member of a closed network. It keeps its id, its vote and its blobs. For one start only
+    /// Replace the key of this member of a closed network. It keeps its id, its vote and its blobs. Pass it only once
     #[serde(skip)]
     #[arg(long, conflicts_with = "restored")]
     pub(super) new_key: bool,

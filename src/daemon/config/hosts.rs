@@ -23,7 +23,7 @@ pub(super) fn read(values: Vec<String>) -> Result<(Vec<String>, BTreeMap<String,
             Some((name, _)) if !is_base_url(&format!("http://{name}")) => {
                 return refuse("expected NAME=BUCKET, such as www.example.org=site");
             }
-            Some((name, _)) if sites.contains_key(&normal(name)) => return refuse("this name already has a bucket"),
+            Some((name, _)) if sites.contains_key(&normal(name)) => return refuse("this host name is already mapped to a bucket"),
             Some((name, bucket)) => drop(sites.insert(normal(name), bucket.to_owned())),
         }
     }
@@ -35,7 +35,7 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
     let addressed = config.advertise.iter().chain(&config.public_url).filter_map(|url| host_of(url));
     let own: Vec<_> = addressed.chain(config.hosts.clone()).map(|name| normal(&name)).collect();
     match config.sites.keys().find(|name| own.contains(name) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok()) {
-        Some(name) => Err(ConfigError(format!("--host: {name} is a name of the node itself; give the bucket another one"))),
+        Some(name) => Err(ConfigError(format!("--host: {name} is a name of the node itself; use a different host name for the bucket"))),
         None => Ok(()),
     }
 }

@@ -52,7 +52,7 @@ impl RemoteTierConfig {
             return Err(malformed());
         }
         if !cfg!(feature = "object-store") {
-            return Err(ConfigError("--payloads is not in this build: build the program with `--features object-store`".into()));
+            return Err(ConfigError("--payloads is not supported by this build: build the program with `--features object-store`".into()));
         }
         // App Service names the source of its managed identity without a prefix.
         let is_known = |name: &str| name.starts_with(provider.variables()) || name == "IDENTITY_ENDPOINT";

@@ -78,7 +78,7 @@ impl RemoteTier for BucketTier {
         let sent = (0..size.div_ceil(part)).try_for_each(|n| wait(upload.put_part(source(n * part..size.min((n + 1) * part))?.into())));
         sent.and_then(|()| wait(upload.complete())).map(drop).inspect_err(|_| {
             if let Err(error) = wait(upload.abort()) {
-                tracing::warn!(name, %error, "the parts of a failed upload remain in the object store");
+                tracing::warn!(name, %error, "cannot remove the parts of a failed upload from the object store");
             }
         })
     }

@@ -13,9 +13,9 @@ use crate::errors::HttpError;
 
 /// Sends the changes from now on.
 #[utoipa::path(tag = "node", responses((status = 200, body = EventData, content_type = "text/event-stream",
-    description = "Events named record, holder, member and exchange, with JSON as data. A holder event may come before the record event \
-        of its blob. If a reader falls 4096 events behind or reads nothing for ten seconds, it gets the event dropped, with the reason, \
-        and the stream ends.")))]
+    description = "Server-sent events of the types `record`, `holder`, `member` and `exchange`, with JSON data. A `holder` event \
+        may come before the `record` event of its blob. A client that falls 4096 events behind or reads nothing for ten seconds \
+        receives a `dropped` event with the reason, and the stream ends.")))]
 #[get("/events")]
 pub(crate) async fn events(request: HttpRequest, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
     Ok(state.streams.open(Watched::new(service.driver.changes().listen(event), &request, &service)))

@@ -42,14 +42,18 @@ pub(crate) struct InvitationQuery {
 /// Creates an invitation to this closed network.
 #[utoipa::path(tag = "node", params(InvitationQuery), responses(
     (status = 201, description = "The invitation", body = InvitationResponse),
-    (status = 400, description = "No node, or a time beyond ten years", content_type = "application/problem+json"),
+    (status = 400, description = "The number of nodes is 0, or the validity period is out of range", content_type = "application/problem+json"),
     (status = 403, description = "The token lacks the admin right", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/invitations")]
 pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let (nodes, span) = (query.nodes.unwrap_or(1), query.seconds.map_or(USUAL, Duration::from_secs));
     if nodes == 0 || span.is_zero() || span > LONGEST {
-        return Err(Error::Invalid("bad-invitation", "nodes must be at least 1, and seconds 1 to ten years.".to_owned()).into());
+        return Err(Error::Invalid(
+            "bad-invitation",
+            "`nodes` must be at least 1, and `seconds` must be between one second and ten years.".to_owned(),
+        )
+        .into());
     }
     let (key, members) = (owner_key(&service)?, members(&service).await?);
     let now = (service.wall)();
@@ -62,10 +66,14 @@ pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, servic
         None if !query.vote => key.invite(seed, until, nodes, entrances),
         Some(name) if nodes == 1 => {
             let invited = key.invite_guest(seed, until, new_guest(name, query.vote, &members)?, entrances);
-            invited.ok_or(Error::OtherOwner("Only the founder invites other owners."))?
+            invited.ok_or(Error::OtherOwner("Only the founder can invite other owners."))?
         }
         None | Some(_) => {
-            return Err(Error::Invalid("bad-invitation", "vote requires owner, and nodes cannot be combined with owner.".to_owned()).into());
+            return Err(Error::Invalid(
+                "bad-invitation",
+                "`vote` requires `owner`, and `nodes` cannot be combined with `owner`.".to_owned(),
+            )
+            .into());
         }
     };
     let shown = InvitationResponse { invitation: invitation.to_string(), nodes, until: rfc3339(until) };
@@ -76,9 +84,9 @@ pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, servic
 ///
 /// No other node listens to it any more. It keeps the copies that it has.
 #[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
-    (status = 204, description = "Expelled, or expelled already"),
-    (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
-    (status = 409, description = "This node does not have its owner's key, or is the member itself", content_type = "application/problem+json")))]
+    (status = 204, description = "Expelled now or earlier"),
+    (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
+    (status = 409, description = "This node does not have its owner's key, or was asked to expel itself", content_type = "application/problem+json")))]
 #[post("/members/{id}/expel")]
 pub(crate) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let id: NodeId = id.parse()?;
@@ -92,8 +100,8 @@ pub(crate) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Servic
 ///
 /// Its blobs stay, and the founder's nodes can delete them from now on.
 #[utoipa::path(tag = "node", params(("name" = String, Path, description = "The guest's name")), responses(
-    (status = 204, description = "Expelled, or expelled already"),
-    (status = 400, description = "This node knows no guest of that name", content_type = "application/problem+json"),
+    (status = 204, description = "Expelled now or earlier"),
+    (status = 400, description = "This node does not know any guest with that name", content_type = "application/problem+json"),
     (status = 403, description = "This node does not belong to the founder", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/owners/{name}/expel")]
@@ -132,11 +140,11 @@ fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, HttpE
     let bad = |detail: String| Err(Error::Invalid("bad-owner", detail).into());
     if !owner::is_name(name) {
         return bad(format!(
-            "The name of a guest has up to {MAX_NAME} lowercase letters, digits and hyphens, a letter first, and is not founder."
+            "A guest name must start with a letter, have at most {MAX_NAME} lowercase letters, digits and hyphens, and not be `founder`."
         ));
     }
     if members.iter().any(|member| is_of(member, name) && !member.is_expelled()) {
-        return bad(format!("{name} is in the network already, and invites more nodes at its own first node."));
+        return bad(format!("{name} is in the network already. To add nodes, that guest must create an invitation on its own first node."));
     }
     loop {
         let [a, b, c, d, ..]: [u8; 32] = clock::entropy().map_err(Error::internal)?;

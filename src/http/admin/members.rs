@@ -34,7 +34,7 @@ pub(crate) async fn members(service: Data<Service>) -> Result<HttpResponse, Http
 /// Introduces this node to another one.
 #[utoipa::path(tag = "node", request_body = Introduction, responses(
     (status = 200, description = "The node answered and is a member", body = MemberResponse),
-    (status = 202, description = "The node does not answer yet; this node tries again"),
+    (status = 202, description = "The node has not responded yet; this node will retry"),
     (status = 400, description = "Not a base URL, or the server there is not a node", content_type = "application/problem+json"),
     (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json")))]
 #[post("/members")]
@@ -65,9 +65,9 @@ pub(crate) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, 
 ///
 /// No node contacts it any more, until it comes back by itself.
 #[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
-    (status = 204, description = "Forgotten, or forgotten already"),
+    (status = 204, description = "The member was removed, now or earlier"),
     (status = 400, description = "Not a node id", content_type = "application/problem+json"),
-    (status = 404, description = "This node knows no member with that id", content_type = "application/problem+json"),
+    (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
     (status = 409, description = "The member is alive or suspect, or is this node", content_type = "application/problem+json")))]
 #[delete("/members/{id}")]
 pub(crate) async fn forget(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {

@@ -40,7 +40,7 @@ pub(crate) async fn metrics(request: HttpRequest, service: Data<Service>, state:
 fn clients(registry: &mut Registry, service: &Service, state: &State) {
     let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes } = &*service.blobs.counts;
     registry.register("uploads", "Uploads by clients", uploads.clone());
-    registry.register_with_unit("uploaded", "Bytes of payloads published by clients", Unit::Bytes, uploaded_bytes.clone());
+    registry.register_with_unit("uploaded", "Bytes of payloads uploaded by clients", Unit::Bytes, uploaded_bytes.clone());
     registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", state.bodies_stalled.clone());
     registry.register("downloads", "Payloads, whole or in part, sent to clients", downloads.clone());
     registry.register("downloads_missed", "Downloads that were cache misses", downloads_missed.clone());
@@ -60,7 +60,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("object_store_unsent_bytes", "Bytes waiting to be uploaded to the object store", usage.remote.unwrap_or_default().unsent_bytes),
         ("object_store_failing", "Whether requests to the object store fail", service.store.remote_error().is_some().into()),
         ("payloads_short", "Under-replicated payloads that this node keeps or should keep", placement.short as u64),
-        ("payloads_open", "Payloads in the repair queue: to be fetched, handed off or counted again", placement.open as u64),
+        ("payloads_open", "Payloads waiting to be fetched, moved to another node, or have their copies recounted", placement.open as u64),
         ("payloads_damaged", "Payloads that are missing because their copy here was damaged", usage.damaged),
         ("scrub_running", "Whether a scrub is under way", u64::from(scrub.running)),
         ("scrub_payloads", "Payloads checked by the current or last scrub", scrub.payloads),
@@ -73,10 +73,10 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
             scrub.finished.unwrap_or_default() / 1000,
         ),
         ("payloads_wanted", "Payloads that this node needs and does not have yet", status.wanted as u64),
-        ("members_live", "Live members that have answered this node, including itself", status.live_members as u64),
+        ("members_live", "Live members that have responded to this node, plus the node itself", status.live_members as u64),
         ("local_health", "Lifeguard multiplier of the probe timeouts: 1 when healthy, 8 when overloaded", u64::from(status.local_health)),
         ("uploads_running", "Uploads in progress", service.blobs.uploads_running() as u64),
-        ("incarnation", "Incarnation of this node", status.incarnation),
+        ("incarnation", "Incarnation number of this node in the membership protocol", status.incarnation),
         ("store_ailing", "1 while the store cannot be written", u64::from(service.store.degraded().is_some())),
         ("uptime_seconds", "Seconds since the start", state.started.elapsed().as_secs()),
     ];

@@ -31,9 +31,9 @@ pub(crate) async fn placement(service: Data<Service>) -> Result<HttpResponse, Ht
 
 /// Changes the settings of the network, or drains this node.
 #[utoipa::path(tag = "node", params(PlacementQuery),
-    responses((status = 200, description = "The change is on this node's disk, and spreads", body = PlacementResponse),
+    responses((status = 200, description = "The change is saved on this node and is replicating to the others", body = PlacementResponse),
     (status = 400, description = "The change is not possible", content_type = "application/problem+json"),
-    (status = 403, description = "Only the founder's nodes change settings", content_type = "application/problem+json")))]
+    (status = 403, description = "Only the founder's nodes can change settings", content_type = "application/problem+json")))]
 #[post("/-/placement")]
 pub(crate) async fn change_placement(
     _may: MayAdmin,
@@ -44,7 +44,7 @@ pub(crate) async fn change_placement(
     let change = match (copies.is_some() || query.away.is_some(), query.drain) {
         (true, None) => LayoutChange::Settings(copies, query.away),
         (false, Some(draining)) => LayoutChange::Drain(draining),
-        _ => return Err(Error::Invalid("bad-query", "Give either drain, or copies and away.".to_owned()).into()),
+        _ => return Err(Error::Invalid("bad-query", "Specify either `drain`, or `copies` and `away`.".to_owned()).into()),
     };
     service.driver.change_layout(change).await?;
     Ok(answer(&service).await?)

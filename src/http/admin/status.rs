@@ -141,16 +141,12 @@ pub(crate) async fn status(may_write: Option<MayWrite>, service: Data<Service>, 
 pub(crate) fn transfers(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 6] {
     let TrafficCounts { received, kept, redundant, wrong, parts, resumed } = *traffic;
     [
-        ("payload_bytes_received", "Bytes of bodies that carried payloads from other nodes, framing and proofs included", received),
+        ("payload_bytes_received", "Bytes received in payload transfers from other nodes, including framing and proofs", received),
         ("payload_bytes_kept", "Bytes of payloads from other nodes that were verified and kept", kept),
-        (
-            "payload_bytes_redundant",
-            "Bytes of payloads that arrived twice: already here, or in a part that another transfer had taken over",
-            redundant,
-        ),
+        ("payload_bytes_redundant", "Duplicate payload bytes received: already stored, or fetched by another transfer", redundant),
         ("payload_bytes_wrong", "Bytes from other nodes that did not match their hash", wrong),
         ("payload_parts", "Parts of large payloads fetched", parts),
-        ("payload_bytes_resumed", "Bytes of payloads left from before a restart and not fetched again", resumed),
+        ("payload_bytes_resumed", "Bytes of partial transfers that were reused after a restart", resumed),
     ]
 }
 

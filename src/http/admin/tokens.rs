@@ -56,7 +56,7 @@ pub(crate) struct ShareQuery {
 /// Issues a token or a key pair, which is valid at every node of this node's owner.
 #[utoipa::path(tag = "tokens", params(TokenQuery), responses(
     (status = 201, description = "The token", body = TokenResponse),
-    (status = 400, description = "An unknown right, a time beyond ten years, or too long a name", content_type = "application/problem+json"),
+    (status = 400, description = "Unknown right, validity period out of range, or name too long", content_type = "application/problem+json"),
     (status = 409, description = "The network is open, or there are too many tokens", content_type = "application/problem+json")))]
 #[post("/tokens")]
 pub(crate) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -96,8 +96,8 @@ pub(crate) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Resul
 
 /// Revokes a token or a key pair permanently.
 #[utoipa::path(tag = "tokens", params(("id" = String, Path, description = "The token's id")), responses(
-    (status = 204, description = "The revocation is on this node's disk, and on its way to the others"),
-    (status = 404, description = "This node knows no token with that id", content_type = "application/problem+json"),
+    (status = 204, description = "The revocation is saved on this node and is replicating to the others"),
+    (status = 404, description = "This node does not know any token with that id", content_type = "application/problem+json"),
     (status = 409, description = "The network is open", content_type = "application/problem+json")))]
 #[delete("/tokens/{id}")]
 pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -154,7 +154,7 @@ fn signer(service: &Service) -> Result<(NodeId, SecretKey), Error> {
 /// The time so many seconds from now, in seconds since 1970.
 fn end(service: &Service, seconds: u64) -> Result<u64, Error> {
     if !(1..=LONGEST).contains(&seconds) {
-        return Err(Error::Invalid("bad-query", "The time must be between one second and ten years.".to_owned()));
+        return Err(Error::Invalid("bad-query", "The validity period must be between one second and ten years.".to_owned()));
     }
     Ok((service.wall)().0.div_ceil(1000) + seconds)
 }

@@ -11,13 +11,13 @@ use crate::errors::{HttpError, other_name};
 
 /// Deletes a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"),
-        ("visible" = Option<String>, Query, description = "Answer when every live node knows it, after a second at most")),
-    responses((status = 204, description = "Deleted; the Version header names the tombstone"),
+        ("visible" = Option<String>, Query, description = "Wait up to one second for every live node to learn of the deletion")),
+    responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted already", content_type = "application/problem+json"),
-        (status = 503, description = "No majority can decide the precondition; nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The precondition is not decided yet; the write may still succeed", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
+        (status = 503, description = "A majority of voters is not available to check the precondition; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The voters have not decided the conditional write yet; it may still succeed", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}")]
 pub(crate) async fn delete(
     _may: MayDelete,
@@ -30,10 +30,10 @@ pub(crate) async fn delete(
 
 /// Deletes a blob by its link that ends in the file's name.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name")),
-    responses((status = 204, description = "Deleted; the Version header names the tombstone"),
-        (status = 404, description = "The blob is unknown or has another name", content_type = "application/problem+json"),
+    responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
+        (status = 404, description = "The blob does not exist, or the name in the link is wrong", content_type = "application/problem+json"),
         (status = 410, description = "Deleted already", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
+        (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}/{name}")]
 pub(crate) async fn delete_named(
     _may: MayDelete,

@@ -59,12 +59,12 @@ pub(crate) struct DownloadQuery {
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), DownloadQuery),
     responses((status = 200, description = "The payload", body = Vec<u8>, content_type = "*/*"),
         (status = 206, description = "The requested range, or several as multipart/byteranges", body = Vec<u8>, content_type = "*/*"),
-        (status = 304, description = "The client has the payload already"),
+        (status = 304, description = "The client's cached copy is up to date"),
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json"),
-        (status = 416, description = "The payload has no byte of the range", content_type = "application/problem+json"),
-        (status = 503, description = "The payload is not here, and no holder answers", content_type = "application/problem+json")))]
+        (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
+        (status = 416, description = "The range is outside the payload", content_type = "application/problem+json"),
+        (status = 503, description = "This node does not have the payload, and no node that has it responds", content_type = "application/problem+json")))]
 #[route("/blobs/{id}", method = "GET", method = "HEAD")]
 pub(crate) async fn download(
     request: HttpRequest,
@@ -78,7 +78,7 @@ pub(crate) async fn download(
 /// Downloads the payload of a blob by the link that ends in its file's name.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name"), DownloadQuery),
     responses((status = 200, description = "The payload", body = Vec<u8>, content_type = "*/*"),
-        (status = 404, description = "The blob is unknown or has another name", content_type = "application/problem+json")))]
+        (status = 404, description = "The blob does not exist, or the name in the link is wrong", content_type = "application/problem+json")))]
 #[route("/blobs/{id}/{name}", method = "GET", method = "HEAD", guard = "names_a_file")]
 pub(crate) async fn download_named(
     request: HttpRequest,
@@ -100,7 +100,7 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
 /// Programs that look for more files next to one, such as GDAL, look here first.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
     responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
-        (status = 404, description = "Unknown, or its link does not end in a name", content_type = "application/problem+json")))]
+        (status = 404, description = "The blob does not exist, or its link does not end in a file name", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/")]
 pub(crate) async fn index(blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let blob = blob.into_inner();
@@ -128,7 +128,7 @@ pub(crate) fn shared(error: Error) -> HttpError {
 
 /// Lets scripts of other origins send conditional requests and ranges.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
-    responses((status = 204, description = "The requests that pages of other origins may send")))]
+    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/blobs/{id}")]
 pub(crate) async fn preflight() -> HttpResponse {
     allowed()
@@ -136,7 +136,7 @@ pub(crate) async fn preflight() -> HttpResponse {
 
 /// The same for the link that ends in the file's name.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name")),
-    responses((status = 204, description = "The requests that pages of other origins may send")))]
+    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/blobs/{id}/{name}")]
 pub(crate) async fn preflight_named() -> HttpResponse {
     allowed()

@@ -41,7 +41,7 @@ pub(crate) struct ListParams {
 
 /// Lists live blobs, or deleted ones.
 #[utoipa::path(tag = "blobs", params(ListParams), responses((status = 200, description = "A page of blobs", body = Page),
-    (status = 400, description = "Unknown order, or a cursor of another list", content_type = "application/problem+json")))]
+    (status = 400, description = "Unknown sort order, or the cursor belongs to another list", content_type = "application/problem+json")))]
 #[get("/blobs")]
 pub(crate) async fn list(request: HttpRequest, wish: Query<ListParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let is_counted = wish.copies.as_deref().is_some_and(is_set);
@@ -77,7 +77,7 @@ fn query(wish: ListParams) -> Result<ListQuery, Error> {
         (false, false) => Which::Live,
         (true, false) => Which::Deleted,
         (false, true) => Which::Conflicts,
-        (true, true) => return bad("Use either deleted or conflicts: the conflicts include deleted blobs."),
+        (true, true) => return bad("`deleted` and `conflicts` cannot be combined; the list of conflicts already includes deleted blobs."),
     };
     let order = match wish.order.as_deref() {
         None if wish.name.is_some() => Order::Name,
@@ -87,7 +87,7 @@ fn query(wish: ListParams) -> Result<ListQuery, Error> {
         Some(_) => return bad("order must be newest, name or id."),
     };
     if wish.name.is_some() && order != Order::Name {
-        return bad("name works only with order=name.");
+        return bad("`name` can only be used with order=name.");
     }
     if which != Which::Live && order != Order::Newest {
         return bad("Deleted blobs and conflicts can only be listed newest first.");

@@ -90,7 +90,7 @@ pub(crate) async fn put_named(
     let body = Body::new(payload, service.settings.client_timeout);
     let target = Target { blob: None, name: Some(name.into_inner()), object: None };
     let answer = if request.path() == "/blobs" {
-        let detail = "/blobs is a route of the node: use PUT / for a new blob, and PUT /?name=blobs to name it blobs.";
+        let detail = "/blobs is a reserved path. Use PUT / to create a blob, or PUT /?name=blobs to create one with that name.";
         Err(Error::Invalid("own-path", detail.to_owned()))
     } else {
         raw(&request, &service, &query, body.clone(), target).await
@@ -142,10 +142,10 @@ pub(crate) async fn post(
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 201, description = "Created, or written over a deleted blob", body = BlobResponse),
         (status = 200, description = "A live version was replaced", body = BlobResponse),
-        (status = 202, description = "Stored here, on fewer nodes than asked for", body = BlobResponse),
-        (status = 503, description = "No majority can decide the precondition; nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The precondition is not decided yet; the write may still succeed", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json"),
+        (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
+        (status = 503, description = "A majority of voters is not available to check the precondition; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The voters have not decided the conditional write yet; it may still succeed", content_type = "application/problem+json"),
+        (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
         (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
 #[put("/blobs/{id}")]
 pub(crate) async fn put(
@@ -347,7 +347,10 @@ async fn restore(
     let client_timeout = service.settings.client_timeout;
     while let Some(chunk) = body.next().await {
         if !chunk.map_err(|error| body::cut(error, client_timeout))?.is_empty() {
-            return Err(Error::Invalid("unexpected-body", "from_version copies the bytes of that version; send no body.".to_owned()));
+            return Err(Error::Invalid(
+                "unexpected-body",
+                "from_version copies an existing version, so the request must not have a body.".to_owned(),
+            ));
         }
     }
     let written = service.blobs.restore(blob, version, &condition, copies).await?;
@@ -424,7 +427,10 @@ pub(crate) fn unchecked_condition(headers: &HeaderMap, service: &Service, blob: 
 /// Refuses a body that is not a whole payload.
 fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
     if headers.contains_key("tus-resumable") {
-        return Err(Error::Invalid("other-protocol", "This node does not support tus; upload with a plain PUT or POST.".to_owned()));
+        return Err(Error::Invalid(
+            "other-protocol",
+            "This node does not support the tus resumable upload protocol; upload with a plain PUT or POST.".to_owned(),
+        ));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
         // RFC 9110 section 14.5: a server without partial writes must not take a part for the whole.
@@ -450,7 +456,7 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Error> {
 }
 
 fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Error {
-    Error::Invalid("bad-digest", format!("{field} must be written sha-256=:<base64 of 32 bytes>: (RFC 9530)."))
+    Error::Invalid("bad-digest", format!("{field} must have the form sha-256=:<base64 of 32 bytes>: (RFC 9530)."))
 }
 
 /// The name and type of a raw body. Those that the request does not give stay as they were, but a new name brings its

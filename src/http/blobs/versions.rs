@@ -60,7 +60,7 @@ fn reason(record: &Record) -> String {
             format!("This is the only live version: its vector clock includes every other write that this node knows ({}).", only.id())
         }
         [winner, second, ..] if winner.origin.is_history() && !second.origin.is_history() => {
-            "The conditional write won. A majority decided it, so a write that had not seen it cannot undo it.".to_owned()
+            "The conditional write won. A majority of the voters accepted it, so a concurrent write cannot override it.".to_owned()
         }
         [winner, second, ..] if winner.stamp > second.stamp => format!(
             "The later write won. None of the vector clocks includes another, so the greatest (stamp, origin) wins: stamp {} of origin {} is \

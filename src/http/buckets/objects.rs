@@ -40,8 +40,8 @@ fn names_a_key(request: &GuardContext<'_>) -> bool {
 /// Downloads an object, or shows a folder: its `index.html`, or else a list.
 #[utoipa::path(tag = "buckets", params(KeyParams, DownloadQuery, FolderQuery),
     responses((status = 200, description = "The payload; the Blob header has its GUID. Ranges and conditions work as for blobs", body = Vec<u8>, content_type = "*/*"),
-        (status = 302, description = "This is a folder, and its path ends in a slash"),
-        (status = 404, description = "A problem, or the bucket's 404.html"),
+        (status = 302, description = "The key is a folder; redirects to the path with a trailing slash"),
+        (status = 404, description = "An error response, or the bucket's 404.html if it has one"),
         (status = 410, description = "Deleted", content_type = "application/problem+json")))]
 #[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
 pub(crate) async fn read_object(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -59,7 +59,7 @@ async fn read(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Servic
 
 /// Lets scripts of other origins send conditional requests and ranges.
 #[utoipa::path(tag = "buckets", params(KeyParams),
-    responses((status = 204, description = "The requests that pages of other origins may send")))]
+    responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn preflight_object() -> HttpResponse {
     download::allowed()
@@ -72,7 +72,7 @@ pub(crate) async fn preflight_object() -> HttpResponse {
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 201, description = "Created", body = BlobResponse),
         (status = 200, description = "Replaced", body = BlobResponse),
-        (status = 202, description = "Stored here, on fewer nodes than asked for", body = BlobResponse),
+        (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
         (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(
@@ -93,10 +93,10 @@ pub(crate) async fn put_object(
 
 /// Deletes an object.
 #[utoipa::path(tag = "buckets", params(KeyParams),
-    responses((status = 204, description = "Deleted; the Version header names the tombstone"),
+    responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
         (status = 404, description = "Unknown", content_type = "application/problem+json"),
         (status = 410, description = "Deleted already", content_type = "application/problem+json"),
-        (status = 412, description = "A precondition does not hold", content_type = "application/problem+json")))]
+        (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn delete_object(
     _may: MayDelete,

@@ -36,10 +36,11 @@ pub(crate) struct Start {
 
 /// Sends every message delivered here, from now on or from a cursor on.
 #[utoipa::path(tag = "messages", params(Start, ("Last-Event-ID" = Option<String>, Header, description = "The cursor of the last event seen")),
-    responses((status = 200, description = "Events named message, with the data that a page of the history has. If a reader reads nothing \
-        for ten seconds, it gets the event dropped, with the reason and the id to continue after, and the stream ends.",
+    responses((status = 200, description = "Server-sent events of the type `message`, with the same data as the history listing. \
+        A client that reads nothing for ten seconds receives a `dropped` event with the reason and the id to resume from, and the \
+        stream ends.",
         body = String, content_type = "text/event-stream"),
-        (status = 400, description = "Not a cursor, or one of another node", content_type = "application/problem+json")))]
+        (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/messages/stream")]
 pub(crate) async fn follow(
     request: HttpRequest,

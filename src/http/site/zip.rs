@@ -45,12 +45,12 @@ impl Default for Zips {
 
 /// Answers with all files in a folder and below it.
 pub(crate) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
-    let busy = |_| Error::Busy(10, "This node is sending as many archives as it can at once; try again later.".to_owned());
+    let busy = |_| Error::Busy(10, "This node has reached its limit of concurrent zip downloads; try again later.".to_owned());
     let place = Arc::clone(&State::of(request)?.zips.0).try_acquire_owned().map_err(busy)?;
     let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };
     let page = service.store.objects(folder.owner, &folder.bucket, query)?;
     if page.next.is_some() {
-        let detail = format!("A zip may have at most {MAX_FILES} files. Download the folders in this one, or use an S3 client.");
+        let detail = format!("A zip may have at most {MAX_FILES} files. Download the subfolders separately, or use an S3 client.");
         return Err(Error::Invalid("too-many-files", detail));
     }
     let name = format!("{}.zip", base_name(format!("{}/{}", folder.bucket, folder.key).trim_end_matches('/')));

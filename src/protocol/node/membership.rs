@@ -559,5 +559,5 @@ impl<S: Store> Node<S> {
 
 /// The error for requests that come after the identity was given up.
 pub(super) fn ending(conflict: &Conflict) -> StoreError {
-    StoreError(format!("this node takes a new key: {conflict}"))
+    StoreError(format!("this node is switching to a new key: {conflict}"))
 }

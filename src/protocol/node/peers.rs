@@ -201,7 +201,7 @@ impl<S: Store> Node<S> {
         if envelope.version != VERSION || envelope.cluster != self.cluster {
             self.misbehaved(envelope.sender, Misbehaviour::Foreign, "its answer belongs to another cluster or version".into(), out);
             return Err(CallError::Refused(format!(
-                "it belongs to the cluster {:?} and speaks version {}",
+                "it belongs to the cluster {:?} and uses protocol version {}",
                 envelope.cluster, envelope.version
             )));
         }

@@ -212,7 +212,7 @@ impl<S: Store> Node<S> {
                 blob.owner().is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&origin.owner())) || is_planted(Bug::OwnerUnchecked);
             let price = origin.keys().map(|_| allowance::SIGNATURE).sum();
             if !may {
-                self.misbehaved(from, Misbehaviour::Malformed, format!("it sends a version of {blob} that another owner wrote"), out);
+                self.misbehaved(from, Misbehaviour::Malformed, format!("it sent a version of {blob} that another owner wrote"), out);
             } else if origin.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked) {
                 genuine.insert(version.clone());
             }

@@ -172,7 +172,7 @@ impl Core {
             Message::Command(command, generation, reply) => {
                 let call = ClientCall(self.next_call);
                 if generation.is_some_and(|generation| generation != self.generation) {
-                    let fault = StoreError("it was reopened after the payload arrived".to_owned());
+                    let fault = StoreError("the store was reopened during the upload".to_owned());
                     // The client may be gone.
                     reply.send(Reply::Write(Err(WriteError::Store(fault)))).ok();
                     return;
@@ -249,8 +249,8 @@ impl Core {
             }
             Output::IdentityTaken(conflict) => {
                 tracing::warn!(
-                    "{conflict}: the data folder was copied or restored from a backup without --restored; this node takes a new key and \
-                     keeps its blobs"
+                    "{conflict}: the data folder was copied or restored from a backup without --restored; this node generates a \
+                        new key and keeps its blobs"
                 );
                 self.key_taken = true;
             }

@@ -57,13 +57,13 @@ fn log(event: &Event) {
         Event::MemberChanged(id, state) => tracing::warn!(member = %id, "member is {}", state.name()),
         Event::Conflict(blob) => tracing::info!(%blob, "a blob has concurrent versions; one wins, and the others are kept"),
         Event::Misbehaved(sender, kind, what) => tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}"),
-        Event::Refuted(incarnation) => tracing::info!(incarnation, "refuted a rumor of this node's death"),
-        Event::NoHolder(hash) => tracing::debug!(%hash, "no holder of a payload answers; trying again later"),
+        Event::Refuted(incarnation) => tracing::info!(incarnation, "refuted a report that this node is down"),
+        Event::NoHolder(hash) => tracing::debug!(%hash, "no node that holds a payload is responding; will retry later"),
         Event::Delivered(place) => tracing::debug!(message = %place.id, index = place.index, "message delivered"),
         Event::HistoryJoined(founding) => tracing::info!(history = %founding.id, founder = %founding.founder, "joined a message history"),
         Event::HistoriesApart(member, founding) => tracing::warn!(
             %member, history = %founding.id,
-            "a member has another message history; to join the two, run `gossip-cdn adopt-history` on the nodes of one of them"
+            "a member has another message history; run `gossip-cdn adopt-history` on the nodes of one history to move them to the other"
         ),
         Event::HistoryForked(fork) => tracing::error!(
             member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
@@ -74,7 +74,7 @@ fn log(event: &Event) {
         Event::Expelled => {
             tracing::error!("this node was expelled from its closed network: all other nodes refuse it, and its copies get no updates");
         }
-        Event::AddressTaken(member, found) => tracing::warn!(%member, %found, "another node answers at the address of a member"),
+        Event::AddressTaken(member, found) => tracing::warn!(%member, %found, "a different node responded at a member's address"),
     }
 }
 

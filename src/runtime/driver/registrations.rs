@@ -23,7 +23,7 @@ impl Registrations {
             return false;
         }
         match answer {
-            Ok(_) => tracing::info!(address, "the bootstrap node answers again"),
+            Ok(_) => tracing::info!(address, "the bootstrap node is reachable again"),
             Err(CallError::Refused(why)) => tracing::warn!(address, "the bootstrap node refuses this node: {why}"),
             Err(_) => tracing::warn!(address, "the bootstrap node does not answer; this node keeps retrying, and continues without it"),
         }

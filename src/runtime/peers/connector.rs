@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 
 /// Another node than the expected one has answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("another node answers there: {0}")]
+#[error("a different node responded at that address: {0}")]
 pub(super) struct AnotherNode(pub(super) NodeId);
 
 /// The URL of a path at a node. A client keeps connections by this URL up to the path. So it names both ends: `from`,

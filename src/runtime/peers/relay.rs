@@ -60,10 +60,10 @@ impl Relay {
                     self.preferred.store(place, Ordering::Relaxed);
                     return Ok(Bytes::from(bytes).slice(wanted));
                 }
-                Err(fault) => tracing::warn!(holder = %holder.id, hash = %self.hash, "a node sent wrong bytes: {fault}"),
+                Err(fault) => tracing::warn!(holder = %holder.id, hash = %self.hash, "a node sent corrupt data: {fault}"),
             }
         }
-        Err(io::Error::other("no holder sends the payload"))
+        Err(io::Error::other("cannot fetch the payload from any node that holds it"))
     }
 
     async fn ask(&self, holder: &Member, range: &Range<u64>, is_patient: bool) -> Result<Bytes, CallError> {

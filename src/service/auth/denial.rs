@@ -75,7 +75,7 @@ impl Denial {
             ),
             Self::Token(Invalid::UnknownPair) => unauthenticated(
                 "token",
-                "This node knows no such access key and secret. Check both, and that they are for this owner's nodes.",
+                "There is no such access key and secret on this node. Check both, and that they are for this owner's nodes.",
             ),
             Self::Link(Invalid::Expired(at)) => {
                 forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
@@ -90,7 +90,8 @@ impl Denial {
             Self::Lacks(right) => forbidden("right", &format!("This token lacks the {} right. Ask for one that has it.", right.name())),
             Self::AdminElsewhere => forbidden(
                 "right",
-                "This node holds its owner's key, so it accepts only admin tokens that it made itself, and no key pair. Create one at this node.",
+                "This node holds its owner's key, so admin requests need a token that this node issued; key pairs are not \
+                    accepted. Create an admin token on this node.",
             ),
             Self::Plain => forbidden(
                 "plain-token",

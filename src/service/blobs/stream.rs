@@ -81,7 +81,8 @@ impl Reader {
                     match checked(reading, self.offset, self.length(self.end)?).await {
                         Ok(bytes) => break bytes,
                         Err(ReadError::Damaged) => {
-                            let nowhere = |_| io::Error::other("the payload is damaged here, and no other node sends it");
+                            let nowhere =
+                                |_| io::Error::other("the local copy of the payload is damaged, and no other node has sent a good copy");
                             self.source = wanted.fetch(self.offset).await.map_err(nowhere)?;
                         }
                         Err(ReadError::Local(error)) => return Err(error),

@@ -80,7 +80,7 @@ impl Blobs {
     /// Call it after a write or a delete.
     pub async fn make_visible(&self, blob: BlobId) {
         if !self.driver.make_visible(blob).await {
-            tracing::debug!(%blob, "not every live member has confirmed that it serves the record");
+            tracing::debug!(%blob, "some live members have not yet confirmed that they can serve the new record");
         }
     }
 

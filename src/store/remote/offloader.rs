@@ -127,7 +127,7 @@ impl Offloader {
                 continue;
             };
             if let Err(error) = self.recall(name, size).await {
-                tracing::debug!(%name, %error, "cannot recall a payload to the local disk");
+                tracing::debug!(%name, %error, "cannot download a payload from the object store to the local disk");
             }
         }
     }

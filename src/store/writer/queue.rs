@@ -184,7 +184,7 @@ impl Queue {
         if let Some(sender) = self.sender()
             && let Err(TrySendError::Closed(_)) = sender.try_send(Request::Wake)
         {
-            tracing::trace!("a pin outlived the writer; its payload will be garbage-collected at the next start");
+            tracing::trace!("a payload was still in use when the writer stopped; it will be garbage-collected at the next start");
         }
     }
 

@@ -47,7 +47,7 @@ fn a_node_that_started_before_the_bootstrap_node_is_told_how_to_join() {
     bootstrap.kill();
     let early = Server::start(newcomer(&data, &bootstrap).stderr(File::create(&log).unwrap()));
     let bootstrap = Server::start(&mut opened(folder.path(), &printed, bootstrap.authority()));
-    let remedy = "--join and the text at /invitation of this bootstrap node, or with a new data folder.";
+    let remedy = "--join and the text that this bootstrap node serves at /invitation, or start it with a new data folder.";
     eventually("its log says what to do", || fs::read_to_string(&log).unwrap().contains(remedy));
     drop(early);
     assert_eq!(Node::start_in(&data, &["--bootstrap", &bootstrap.url]).status()["closed"], false, "a used folder stays where it is");

@@ -96,7 +96,7 @@ fn an_expired_a_revoked_a_foreign_and_a_forged_token_each_get_their_own_sentence
     assert!(said(&short).contains("expired at 2"));
     let list = run(&node, &["tokens"]);
     assert!(list.contains("expired") && list.lines().any(|line| line.contains("laptop") && line.contains("revoked")), "{list}");
-    assert!(failure(&node, &["revoke", "0123456789abcdef"]).contains("knows no token"));
+    assert!(failure(&node, &["revoke", "0123456789abcdef"]).contains("does not know any token"));
 }
 
 #[test]
@@ -389,11 +389,11 @@ fn no_other_node_issues_a_way_to_the_key_of_the_owner() {
     let [founder, other] = network(&[]);
     let [of_founder, of_other] = [&founder, &other].map(|node| token(node, &["--may", "admin"]));
     for path in ["/key/backup", "/invitations", "/tokens"] {
-        assert!(ask(&founder, &of_other, "POST", path).problem(403).contains("made itself"));
+        assert!(ask(&founder, &of_other, "POST", path).problem(403).contains("token that this node issued"));
         assert!(ask(&founder, &of_founder, "POST", path).status < 300);
     }
     assert_eq!((ask(&founder, &of_other, "PUT", "/a.txt").status, ask(&other, &of_founder, "POST", "/tokens").status), (201, 201));
     let pair = founder.as_admin("POST", "/tokens?may=admin&s3=true").json();
     let pair = ["id", "secret"].map(|field| pair[field].as_str().unwrap()).join(":");
-    assert!(curl(&["-u", &pair, "-d", "", &founder.url("/key/backup")]).contains("made itself"));
+    assert!(curl(&["-u", &pair, "-d", "", &founder.url("/key/backup")]).contains("token that this node issued"));
 }

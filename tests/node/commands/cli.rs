@@ -309,7 +309,7 @@ fn wrong_bytes_never_get_the_final_name() {
     run(&liar.url, &["get", &id, "-o", &text(&target), "--from", &[&liar.url, at(&node)].map(String::from).join(",")]).expect(1);
     assert_eq!(std::fs::read(&target).unwrap(), b"what was there before");
     assert_eq!(names(folder.path()), ["film.mp4"]);
-    assert!(run(&liar.url, &["get", &id, "-o", "-"]).expect(1).said.contains("do not use"));
+    assert!(run(&liar.url, &["get", &id, "-o", "-"]).expect(1).said.contains("discard the output"));
 }
 
 #[test]
