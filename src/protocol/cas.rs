@@ -5,12 +5,14 @@
 //! message (`propose`). When the message is delivered, every node compares it with the blob's last conditional write
 //! and reaches the same decision (`decide`).
 //!
-//! 1. A write succeeds if and only if its proposer had seen the blob's last successful conditional write. So each
-//!    success supersedes the previous one.
-//! 2. The new version's origin (its writer) is not a node but the replicated log itself ([`NodeId::of_history`]). Only
-//!    successful conditional writes advance that origin's entry in a vector clock.
+//! 1. A write succeeds if and only if the proposing node had seen the blob's last successful conditional write. So each
+//!    successful write supersedes the previous one.
+//! 2. Every version records its writer, called its origin. The origin of a conditional write is not a node but the
+//!    replicated log itself ([`NodeId::of_history`]). Only successful conditional writes advance the log's entry in a
+//!    vector clock.
 //! 3. A request with an idempotency key is decided once. Every retry receives the same answer, at any node.
-//! 4. A decision depends only on earlier messages, never on records, members or clocks.
+//! 4. A decision depends only on earlier messages in the log. It never depends on records, members or clocks, which can
+//!    differ between nodes.
 
 mod decide;
 mod propose;

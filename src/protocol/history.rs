@@ -1,8 +1,9 @@
 //! The message history: a replicated log. Any node accepts messages from clients, and every node delivers them.
 //!
 //! There are two channels. **Ordered** messages are totally ordered by consensus (atomic broadcast): a quorum of voters
-//! decides each position, which is the same on every node. A **causal** message is delivered after everything that its
-//! origin had delivered or sent before it, but nodes may otherwise deliver causal messages in different orders.
+//! (Paxos acceptors) decides each slot (position) of the log, so the order is the same on every node. A **causal**
+//! message is delivered after everything that its origin, the node that accepted it from a client, had delivered or
+//! sent before it. Apart from that, nodes may deliver causal messages in different orders.
 //!
 //! | state machine | responsibility |
 //! |---|---|

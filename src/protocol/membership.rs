@@ -7,13 +7,14 @@
 //! claim (a statement of a member's address, incarnation and state) overrides which.
 //!
 //! 1. Only a node itself increases its incarnation, and it announces the new number only after it is durable.
-//! 2. A claim about another node is replaced only by a claim that overrides it. A suspicion also ends when this node
-//!    hears from the suspect.
+//! 2. A claim about another node is replaced only by a claim that overrides it. As an exception, a suspicion also ends
+//!    when this node receives a message from the suspect.
 //! 3. A member that has ever answered is forgotten (removed from the network) only on an operator's command. Members
 //!    that are dead or have left are retried forever, with backoff. Forgotten members stay in the list as tombstones,
 //!    so that a peer's older list cannot bring them back.
-//! 4. The fingerprint of the list covers id, address, incarnation, and whether the member is live, dead, left or
-//!    forgotten. Suspicions are temporary, so they are neither in the fingerprint nor on disk.
+//! 4. Nodes compare member lists by a hash (the fingerprint). It covers each member's id, address and incarnation, and
+//!    whether the member is live, dead, left or forgotten. Suspicions are temporary, so they are neither in the
+//!    fingerprint nor on disk.
 //! 5. Only listing all members takes time proportional to their number. Periodic and per-message work does not.
 
 mod absent;

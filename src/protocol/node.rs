@@ -4,14 +4,16 @@
 //! due: calls, payload transfers, push gossip (rumors) and write acknowledgements (acks). The crate documentation
 //! describes the contract with the runtime.
 //!
-//! These rules say what the node may send before it is durable:
+//! A crash must not make a node forget something that it has told others. These rules say what the node may send before
+//! the data is on its own disk:
 //!
-//! 1. The node's own versions are sent (in rumors, reconciliation or replies) only after [`Input::Persisted`].
-//! 2. The incarnation that it announces is always the persisted one.
-//! 3. It sends an ack only for a persisted record whose payload it stores.
+//! 1. A version that this node has written is sent (in rumors, reconciliation or replies) only after
+//!    [`Input::Persisted`] reports that the version is durable.
+//! 2. The node announces a new incarnation number only after the number is durable.
+//! 3. The node sends an ack only when both the record and its payload are durable.
 //! 4. Data from other nodes may be forwarded immediately.
-//! 5. Its ordered messages are sent while the disk is still writing them. If a crash loses them, their ids are not
-//!    reused. Conditional writes wait for the disk.
+//! 5. The node's ordered messages are sent while the disk is still writing them. If a crash loses these messages, their
+//!    ids are not reused. A message that carries a conditional write is sent only when it is durable.
 
 mod cas;
 mod commands;

@@ -8,10 +8,11 @@
 //! and enforces quotas. Beside it, [`transfer`] schedules downloads from peers and [`acks`] counts the copies of a
 //! write.
 //!
-//! 1. Nodes with the same layout compute the same keepers. Nodes whose layouts differ may move more data than
-//!    necessary, but lose none: only a handoff removes a kept copy.
-//! 2. While every node keeps everything, `Placement::copies` is `None` and no repair is needed: each node fetches every
-//!    payload that it lacks.
+//! 1. The layout consists of the replication settings and each node's capacity. Nodes with the same layout compute the
+//!    same keepers. Nodes whose layouts differ may move more data than necessary, but lose none: a node gives up a
+//!    replica only in a handoff, after enough other nodes have confirmed their replicas.
+//! 2. If every node has to store every payload, for example because there are no more nodes than `copies`,
+//!    `Placement::copies` is `None`. No repair is needed then: each node simply fetches every payload that it lacks.
 
 pub mod acks;
 mod handoff;

@@ -1,9 +1,10 @@
 //! Decides whether a conditional write succeeds, when its message is delivered from the replicated log (the history).
 //!
-//! 1. The decision, the new version and the fact that the message was delivered are persisted atomically, so no message
-//!    is decided twice.
-//! 2. Only the log determines a decision. The resulting version may arrive earlier by gossip, but is then accepted only
-//!    from a trusted node.
+//! 1. The decision, the new version and the fact that the message was delivered are written to disk in one atomic
+//!    commit. So no message is decided twice, even after a crash.
+//! 2. Only the log determines a decision. Gossip may bring the resulting version before this node has delivered the
+//!    message. This node cannot check such a version yet, so it accepts the version only from a trusted node (a node of
+//!    its own owner or of the network's founder).
 
 use super::write::ConditionalWrite;
 use super::{Cas, Context, Effect};

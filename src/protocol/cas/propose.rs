@@ -1,15 +1,16 @@
 //! Proposes the conditional writes of this node's clients, and answers the clients.
 //!
 //! 1. A write is submitted to the history (the replicated log) only while this node believes that a quorum of voters is
-//!    alive. An error before that point means that nothing has changed. After it, the only error is
-//!    [`WriteError::Undecided`].
-//! 2. The node proposes one version of a blob at a time, because a second one could not have seen the first.
+//!    alive. An error before the submission means that nothing has changed. While the outcome of a submitted write is
+//!    unknown, the only error is [`WriteError::Undecided`]: the write may still take effect.
+//! 2. The node proposes one version of a blob at a time. A second proposal would not have seen the first, so both could
+//!    not succeed.
 //! 3. If another write wins the race, the node evaluates the precondition again, against the updated record.
-//! 4. If a request has an idempotency key, even its refusal goes through the log, because an earlier attempt may still
-//!    be in flight.
+//! 4. If a request has an idempotency key, even a failed precondition is decided through the log. The reason is that an
+//!    earlier attempt of the same request may still be in flight, and may succeed.
 //! 5. A client learns a decision only when it is durable on this node.
-//! 6. A client waits at least until its message is durable, because until then only the running upload protects the
-//!    payload from garbage collection.
+//! 6. A client's timeout does not end its wait before the message with its proposal is durable on this node. Until
+//!    then, only the client's running upload protects the payload from garbage collection.
 
 use std::collections::BTreeSet;
 use std::mem::take;

@@ -1,17 +1,18 @@
-//! Catch-up: a node fetches the parts of the history that it lacks.
+//! Catch-up (state transfer): a node fetches the parts of the history (the replicated message log) that it lacks.
 //!
-//! The node first asks its peers how far their logs reach ([`Known`]). It fetches pages from the peer with the highest
-//! decided slot (log position), or with the most messages if slots are equal, and moves to the next peer if that source
-//! fails. It then fetches whatever the others have in addition. This happens with all voters at startup, and later with
-//! any single peer that turns out to be ahead.
+//! A catch-up session first asks peers how far their logs reach ([`Known`]). The peer with the highest decided slot
+//! (log position) becomes the source. If slots are equal, the peer with the most messages does. The node fetches pages
+//! of the log from the source, and moves to the next peer if the source fails. It then fetches whatever the other peers
+//! have in addition. At startup, a session asks all voters. Later, a session asks any single peer that turns out to be
+//! ahead.
 //!
 //! 1. One session runs at a time, with one page request in flight. No page is requested while the disk is behind
 //!    (backpressure).
 //! 2. A page is in the source's delivery order, so its content can be delivered immediately.
-//! 3. If a page brings nothing new although the source has more, the next request restarts at the first missing entry.
-//!    If that also brings nothing, the source is dropped.
-//! 4. A node is **synchronised** when a quorum of voters has answered since it last knew of a gap, and it has
-//!    everything that they had.
+//! 3. If a page contains nothing new although the source has more, the next request restarts at the first entry that
+//!    this node lacks. If that page contains nothing new either, the session stops using the source.
+//! 4. A node is **synchronised** when it has everything that a quorum of voters reported. When the node has reason to
+//!    suspect a gap in its log, for example after a restart, earlier reports no longer count and it asks again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

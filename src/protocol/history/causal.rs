@@ -1,10 +1,13 @@
 //! The causal channel: uniform reliable causal broadcast.
 //!
-//! A node delivers a message when a quorum (a majority of one epoch's voters) has it on disk and all its causal
-//! dependencies are delivered. This is majority-ack uniform reliable broadcast (Cachin, Guerraoui, Rodrigues,
-//! "Introduction to Reliable and Secure Distributed Programming", 2011, section 3.4.3). A
-//! [message](crate::history::message) lists only its immediate dependencies (its frontier) instead of a full vector
-//! clock. Its origin is the node that accepted it from a client.
+//! A node delivers a message when a quorum has the message on disk and all its causal dependencies are delivered. A
+//! quorum is a majority of the voters of one epoch, and an epoch is one configuration of voters. This is majority-ack
+//! uniform reliable broadcast (Cachin, Guerraoui, Rodrigues, "Introduction to Reliable and Secure Distributed
+//! Programming", 2011, section 3.4.3).
+//!
+//! A [message](crate::history::message) lists only its immediate dependencies (its frontier) instead of a full vector
+//! clock. Its origin is the node that accepted it from a client. A message is pending at a node that has accepted it
+//! but not yet delivered it.
 //!
 //! 1. **No duplication.** An origin's messages are delivered in sequence order, and the last sequence number is
 //!    persisted with the delivery.
@@ -13,18 +16,19 @@
 //! 4. **Uniform agreement.** A message that any node has delivered is on the disks of a quorum, so it is not lost. A
 //!    node that lacks it notices at its next gossip exchange ([`Causal::on_history`]).
 //! 5. **Causal order.** A message is delivered after everything in its frontier.
-//! 6. After startup, a node sends no message of its own until a quorum has reported what it has seen from this node
-//!    (the startup fence), because the message's id may already be in use.
-//! 7. A node acknowledges a message only when it is on disk, and only in the current epoch. In a new epoch it
-//!    acknowledges its undelivered messages again.
-//! 8. A node accepts a message only after all its dependencies. So every pending message can be delivered, and a peer
-//!    cannot fill the node with messages whose dependencies never arrive.
-//! 9. Pending messages from other nodes are limited in number and size. A message that needs only a quorum to be
-//!    delivered is exempt. Otherwise, nodes whose buffers are full of different messages could deadlock.
+//! 6. After startup, a node sends no message of its own until a quorum has reported which messages it has seen from
+//!    this node (the startup fence). If the disk was restored from a backup, the next message id may already be in use.
+//! 7. A node acknowledges a message only when the message is on disk. An acknowledgement counts only for the epoch in
+//!    which it was sent, so in a new epoch the node acknowledges its pending messages again.
+//! 8. A node accepts a message only after it has accepted all dependencies of that message. So every pending message
+//!    can be delivered, and a peer cannot fill the node's buffer with messages whose dependencies never arrive.
+//! 9. Pending messages from other nodes are limited in number (half of `MAX_PENDING`) and size (`MAX_PENDING_BYTES`). A
+//!    message whose dependencies are all delivered is accepted even beyond these limits. Otherwise, nodes whose buffers
+//!    are full of different messages could deadlock, because no message would reach a quorum.
 //!
 //! A learner (a node without a vote) does not count towards a quorum. It delivers a message when it knows that a quorum
-//! has it, or when another node reports it as delivered. That report is forwarded once, like the message. When nothing
-//! is pending, nothing is sent.
+//! has the message, or when another node reports having delivered it. Each node forwards such a report once, as it does
+//! with the message itself. While no message is pending, the channel sends nothing.
 
 mod early;
 mod retransmission;

@@ -1,11 +1,15 @@
 //! Merges the causal and the ordered channel into this node's delivery order.
 //!
-//! 1. A slot is delivered after all earlier slots, and after the causal dependencies of its messages. Those
+//! The ordered channel is a Paxos log. Each slot (position) holds a batch of messages that the coordinator (the leader)
+//! proposed.
+//!
+//! 1. A slot is delivered after all earlier slots, and after the causal dependencies of its messages. These
 //!    dependencies always arrive: the coordinator had delivered them before it proposed the batch, and every correct
 //!    node delivers what any node has delivered.
-//! 2. Indexes and numbers are assigned in order, without gaps, and only once.
-//! 3. Every node skips a message that is not the next one from its origin. Such a message is either a duplicate from an
-//!    earlier batch, or was proposed by a dishonest coordinator.
+//! 2. Every delivered message gets an index, which is its position in this node's delivery order. An ordered message
+//!    also gets a number, which is its position in the total order. Both are assigned consecutively, and never twice.
+//! 3. Every node skips a message that is not next in the sequence of its origin (the node that accepted it from a
+//!    client). Such a message is either a duplicate from an earlier batch, or was proposed by a dishonest coordinator.
 
 use std::collections::{BTreeMap, VecDeque};
 

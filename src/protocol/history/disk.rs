@@ -1,4 +1,5 @@
-//! The storage interface of the history: the changes to persist, and the state to read back.
+//! The storage interface of the history (the replicated message log): the changes to write to disk, and the state to
+//! read back after a restart.
 //!
 //! 1. The changes in one disk write (a `Persist`) are applied atomically, and writes become durable in the order
 //!    requested.

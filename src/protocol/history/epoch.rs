@@ -1,4 +1,4 @@
-//! Epochs: the sets of voters over which a quorum is counted.
+//! Epochs: the successive configurations of voters (Paxos acceptors). A quorum is always counted within one epoch.
 //!
 //! 1. A quorum is a majority of all voters of the epoch, including dead ones. It does not depend on the failure
 //!    detector, so a network partition cannot cause split brain.

@@ -1,10 +1,13 @@
-//! Messages of the history, and their ids.
+//! Messages of the history (the replicated log), and their ids.
+//!
+//! An id consists of the message's origin (the node that accepted it from a client), its channel (causal or ordered),
+//! and a sequence number.
 //!
 //! 1. An origin numbers its causal and its ordered messages separately, starting at 1, and never reuses an id. A node
-//!    whose disk has lost messages becomes a new origin.
-//! 2. Causal sequence numbers have no gaps. Ordered ones can: after a restart, a node skips the numbers of messages
-//!    that it may have sent but not persisted. The first message after a gap names the last one before the gap in its
-//!    frontier.
+//!    whose disk has lost messages takes a new key, and thus becomes a new origin.
+//! 2. Causal sequence numbers have no gaps. Ordered sequence numbers can have gaps: after a restart, a node skips the
+//!    numbers of messages that it may have sent but not written to disk. If it jumps from 10 to 267, for example,
+//!    message 267 lists message 10 as a dependency, to show that the gap is intended.
 //! 3. A message's **frontier** lists its causal dependencies: what its origin had delivered or sent before it. Earlier
 //!    messages of the same origin and channel are implied by the sequence number.
 

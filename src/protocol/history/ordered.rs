@@ -10,19 +10,21 @@
 //! | Confirm | promise (1b) | | Commit | the decision, sent to the voters |
 //! | Update | accept (2a) | | Rollback | an abandoned ballot |
 //!
-//! 1. A slot is decided when a quorum (a majority of its epoch's voters) has durably accepted the same batch under the
-//!    same ballot. Earlier slots determine a slot's epoch, so a node proposes only when it knows all of them.
-//! 2. A voter confirms a ballot or accepts a batch only after persisting it, and only if it has confirmed no higher
-//!    ballot. A coordinator persists its ballot before it sends Start, so no ballot is used twice.
-//! 3. For each slot, a coordinator proposes the batch that was reported with the highest ballot, or its own batch if
-//!    none was reported.
+//! 1. A slot is decided when a quorum has durably accepted the same batch under the same ballot (proposal number). A
+//!    quorum is a majority of the slot's epoch, which is the set of voters in force at that slot. Earlier slots can
+//!    change the epoch, so a node proposes for a slot only when it knows all earlier slots.
+//! 2. A voter confirms a ballot or accepts a batch only if it has confirmed no higher ballot, and answers only after
+//!    its vote is on disk. A coordinator writes its ballot to disk before it sends Start, so no ballot is used twice.
+//! 3. In Confirm, voters report the batches that they have already accepted. For each slot, the coordinator proposes
+//!    the reported batch with the highest ballot, or its own batch if no batch was reported.
 //! 4. A voter's answers depend only on ballot numbers, never on its other activities, such as catching up.
 //! 5. A message has one position in the order. If a later batch repeats it, every node skips the duplicate
 //!    ([`takes_its_place`]).
 //! 6. A new coordinator proposes nothing until it has caught up: it must have every decided slot known to the voters
 //!    that confirmed its ballot.
 //! 7. A Commit is piggybacked on the next Update, or sent alone if no Update follows within [`COMPANY`].
-//! 8. A voter becomes the coordinator when [`ALONE`] consecutive slots contain only its messages.
+//! 8. A voter takes over as coordinator when [`ALONE`] consecutive slots contain only messages from its own clients.
+//!    This saves forwarding each message to another node.
 //! 9. A slot with an accepted batch is eventually decided, even if the coordinator fails and no other message is
 //!    waiting: a voter that hears nothing more about the batch starts a new ballot.
 //!

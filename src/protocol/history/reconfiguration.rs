@@ -1,17 +1,20 @@
-//! Reconfiguration (membership change of the voters): who votes in the next epoch, and when that epoch may begin.
+//! Reconfiguration (membership change of the voters): decides who votes in the next epoch, and when that epoch may
+//! begin. An epoch is one configuration of voters.
 //!
-//! A learner that has caught up asks to become a voter. If there is a vacancy, or a voter has been down for
-//! [`VOTER_GRACE`], a voter **seals** the current epoch and proposes the next one. If an operator has removed
-//! (forgotten) a voter that has been down that long, it loses its vote even without a replacement. A live voter that is
-//! falsely reported as forgotten refutes that report within the grace period and keeps its vote. A voter that is
-//! shutting down may resign ([`super::replica::Replica::retire`]).
+//! A learner (a node without a vote) that has caught up asks to become a voter. If there is a vacancy, or a voter has
+//! been down for [`VOTER_GRACE`], a voter **seals** the current epoch and proposes the next epoch.
 //!
-//! 1. An epoch ends only after it is sealed. First a quorum of its voters lists the messages that they have. The epoch
-//!    is sealed when a quorum has every listed message. So a quorum of this epoch holds every message that was
-//!    delivered in an earlier one, and nothing is lost while fewer than half of each epoch's voters fail.
-//! 2. A sealed epoch stays sealed. If more messages are delivered in it afterwards, sealing the next epoch puts them on
-//!    a quorum too.
-//! 3. The failure detector never affects a quorum. It only determines which epoch is proposed next.
+//! A voter that an operator has removed from the network ("forgotten") loses its vote even without a replacement, but
+//! only after the same grace period. So a live voter that is falsely reported as forgotten has time to refute the
+//! report. A voter that is shutting down may resign ([`super::replica::Replica::retire`]).
+//!
+//! 1. An epoch ends only after it is sealed. Sealing has two steps. First, a quorum of the epoch's voters lists the
+//!    messages that they have. Then the sealing voter waits until a quorum has every listed message. As a result, a
+//!    quorum of this epoch holds every message that was delivered in an earlier epoch. Nothing is lost as long as fewer
+//!    than half of each epoch's voters fail.
+//! 2. A sealed epoch stays sealed, although more messages may be delivered in it. Sealing the next epoch copies these
+//!    messages to a quorum of that epoch.
+//! 3. The failure detector never changes what counts as a quorum. It only determines which epoch is proposed next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -14,16 +14,18 @@
 //!
 //! Invariants:
 //!
-//! 1. A node exchanges no messages or slots with nodes of another history.
+//! 1. Each history has a random id, and nodes that started separately can belong to different histories. A node
+//!    exchanges no messages or log entries with the nodes of another history.
 //! 2. A node that belongs to no history stores its clients' messages, and sends them after it joins one.
 //! 3. A node switches to another history only on an operator's command, or if, as far as it knows, nothing has been
-//!    decided or delivered in its current one.
+//!    decided or delivered in its current history.
 //! 4. After startup a node is fenced until it has caught up: it does not vote, and it stores its clients' messages
 //!    without sending them. See `fence`.
 //! 5. An action that depends on a change to the durable state waits until that change is on disk. Disk writes are
 //!    reported as complete in the order in which they were requested.
-//! 6. A client may be told its message's position before the delivery is durable, but only if the slot's batch is
-//!    already on disk. After a crash, that slot is delivered before any causal messages.
+//! 6. A client may be told the position of its ordered message before the delivery is durable, but only if the batch
+//!    that contains the message is already on this node's disk. After a crash, the node's new causal messages depend on
+//!    the slot (log position) of that batch. So they cannot overtake a message that the client saw as delivered.
 
 mod catching_up;
 mod fence;

@@ -1,7 +1,7 @@
 //! The send queue: batches the messages and decided slots for a peer while an earlier call to that peer is in flight.
 //!
-//! 1. One call to a peer is in flight at a time, so a burst of messages costs only a few calls. The exception is this
-//!    node's own messages to a voter, which may use a second call.
+//! 1. One call to a peer is in flight at a time, so a burst of messages costs only a few calls. As an exception, this
+//!    node's own messages to a voter may use a second concurrent call, to reduce their latency.
 //! 2. The size of a batch and the number of queues are bounded, and whatever does not fit is dropped. Retransmission
 //!    and catch-up recover it.
 

@@ -1,9 +1,10 @@
-//! Serves pages of this node's history to peers that are catching up.
+//! Serves pages of this node's history (the replicated message log) to peers that are catching up.
 //!
-//! 1. A page is in this node's delivery order. Every dependency of an entry is either earlier in the pages or already
-//!    known to the peer, so the peer can deliver the entries in sequence.
-//! 2. At most [`MAX_SERVED`] peers are served at once, and at most half of them may be unverified. A page scans at most
-//!    [`MAX_SCANNED`] entries, so that the core never stalls.
+//! 1. A page is in this node's delivery order. Every dependency of an entry either precedes it, in the same page or an
+//!    earlier page, or is already known to the peer. So the peer can deliver the entries in sequence.
+//! 2. At most [`MAX_SERVED`] peers are served at once. Unverified peers, which have never answered a call from this
+//!    node, may use only half of that limit. Building one page scans at most [`MAX_SCANNED`] entries, so that the
+//!    protocol core never stalls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

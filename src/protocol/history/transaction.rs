@@ -1,8 +1,9 @@
-//! A replica's current activity, expressed in the states of the table in proposal 0013.
+//! Tracks what this node's replica of the message log is currently doing, for status reports. The state names are those
+//! of the table in proposal 0013, where a "transaction" is one round of Paxos.
 //!
-//! Four activities can run concurrently: a transaction as coordinator, a transaction as participant, fetching an
-//! update, and serving updates. Each has its own state. The states exist only for status reports: the protocol depends
-//! on ballots, not on them.
+//! Four activities can run concurrently, and each has its own state: leading a round (as coordinator), voting in a
+//! round (as participant), fetching missing history, and serving history to a peer. The protocol's decisions depend on
+//! ballots, never on these states.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
 //! Reconnection to members that are dead or have left. They are retried forever, because any network partition may
 //! heal.
 //!
-//! 1. At most one of them is tried per second.
-//! 2. Each has its own backoff, which grows up to [`super::retry::LONGEST_PAUSE`].
-//! 3. Among those that are due, the most recently heard member is tried first. Every fourth attempt goes to the member
-//!    that has waited longest, so that none is starved.
+//! 1. At most one absent member is tried per `TRY_INTERVAL` (one second).
+//! 2. Each absent member has its own backoff, which grows up to [`super::retry::LONGEST_PAUSE`].
+//! 3. Among the members whose backoff has expired, the member that was heard most recently is tried first. Every fourth
+//!    attempt instead goes to the member that has waited longest, so that no member is starved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,13 +1,14 @@
 //! Separates verified members from members that this node has only heard about.
 //!
-//! Any node can send a member list, and one message can name ten thousand members that do not exist.
+//! Any node can send a member list, and one message can name ten thousand members that do not exist. Such entries must
+//! not fill the disk or crowd out the real peers.
 //!
 //! 1. A member that has answered a call at its address is **met**. All others are **strangers**. A member that changes
 //!    its address is a stranger until it answers at the new one.
 //! 2. Only met members are stored on disk, so members loaded at startup count as met.
 //! 3. A node normally picks met members as peers. However, half of the gossip exchanges go to strangers, and a
 //!    selection of several peers includes one stranger, so that the strangers that really exist are soon verified.
-//! 4. If the list is full, a stranger is evicted for a new member.
+//! 4. If the member list is full, a new member replaces a stranger. A met member is never evicted.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -1,10 +1,12 @@
-//! Rate limiting for guests: a leaky bucket for each guest limits how much of this node's time it can use.
+//! Rate limiting for guests. A guest is an owner of nodes whom the founder of a closed network has invited, and whom
+//! other owners do not trust. A leaky bucket for each guest limits how much of this node's time the guest can use.
 //!
-//! Each piece of work has a price of about four times its real cost, which is added to the guest's debt. The debt
-//! drains in real time, so a guest gets about a quarter of the core's time, however many nodes it has.
+//! Each piece of work that a guest causes, such as checking a signature, has a price of about four times the time that
+//! it takes. The price is added to the guest's debt, and the debt shrinks by one second per second. So a guest gets
+//! about a quarter of the protocol core's time, however many nodes it has.
 //!
 //! 1. At a debt of [`PAUSED`], this node stops requesting records from the guest.
-//! 2. At a debt of [`REFUSED`], it answers the guest's requests as busy.
+//! 2. At a debt of [`REFUSED`], this node refuses the guest's requests as busy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

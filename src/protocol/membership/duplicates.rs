@@ -5,17 +5,19 @@
 //! saw. The remedy is the same as with `--restored`: keep the blobs and generate a new key.
 //!
 //! 1. A node sends its timestamps and incarnation numbers only after they are durable, and its address is fixed while
-//!    the process runs. So each of the following is evidence of a duplicate: a record with a timestamp of this node
-//!    that its store does not know; a membership entry (claim) for this node with a higher incarnation than its own; a
-//!    claim that places it at another address since it last started; a message, ballot or vote of its own that it does
-//!    not remember. A crash, a change of address or being falsely declared dead produces none of these.
-//! 2. Claims from before the node last started are not evidence, because it may have restarted at another address.
+//!    the process runs. So each of the following proves that another node has used its key. (a) A record contains a
+//!    write by this node that its own store does not know. (b) A claim (a gossiped membership entry) gives this node a
+//!    higher incarnation than it has. (c) A claim gives this node another address, at its current incarnation or a
+//!    later one. (d) A peer has seen a message, ballot or vote from this node that is not on its disk. A crash, a
+//!    change of address or being falsely declared dead causes none of these.
+//! 2. Claims with an incarnation from before the node last started are not evidence, because the node may have
+//!    restarted at another address.
 //! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most
 //!    once.
 //! 4. A node accepts evidence of a duplicate only shortly after startup: until [`DOUBT`] has passed since a peer first
-//!    answered it. Later it refutes the claim with a higher incarnation, so the copy that started last is the one that
-//!    replaces its key. In an open network nothing is signed, so a malicious peer can make a node that has just started
-//!    replace its key.
+//!    answered it. After that, it refutes a conflicting claim with a higher incarnation. So of two nodes with one key,
+//!    the node that started last replaces its key. In an open network nothing is signed, so a malicious peer can make a
+//!    node that has just started replace its key.
 //! 5. A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
 //!    peers claim.
 

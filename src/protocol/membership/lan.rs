@@ -1,18 +1,18 @@
 //! LAN discovery: with heartbeats, nodes on one network segment find each other without a bootstrap node, and detect
 //! failures quickly.
 //!
-//! Every [`INTERVAL`] a node sends one small datagram to its segment. This module tracks which neighbours are heard and
-//! which have fallen silent. The content of a heartbeat is an ordinary membership claim: the sender's address,
-//! incarnation number and state.
+//! Every [`INTERVAL`] a node sends one small datagram, the heartbeat, to its segment. It contains an ordinary
+//! membership claim: the sender's address, incarnation number and state. This module tracks which neighbours are
+//! sending heartbeats and which have stopped.
 //!
-//! 1. Missing heartbeats cause only a doubt: a local suspicion that is not gossiped. The node calls the silent member
-//!    immediately, and spreads a suspicion only if that call fails.
+//! 1. If a member's heartbeats stop for `SILENCE`, this node **doubts** the member. Unlike a SWIM suspicion, a doubt is
+//!    not gossiped. The node calls the member immediately, and spreads a suspicion only if that probe fails.
 //! 2. A doubt ends with any message from the member, or when the failure detector reaches a verdict. A member that
 //!    answers calls but sends no heartbeats is doubted once, and monitored again from its next heartbeat.
 //! 3. If this node's own heartbeat is late, it resets the timers of all neighbours instead of doubting them. As
 //!    Lifeguard observes, a slow member tends to accuse healthy ones (Dadgar, Phillips, Currey, DSN-W 2018).
-//! 4. At most [`MAX_NEIGHBOURS`] are monitored. Beyond that limit heartbeats still refresh known members, but they
-//!    introduce no new nodes and their absence goes unnoticed.
+//! 4. At most [`MAX_NEIGHBOURS`] neighbours are monitored. Heartbeats from further nodes still count as signs of life
+//!    for known members. However, they do not introduce new members, and this node does not notice when they stop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,12 @@
 //! The live members as a dense list, so that sampling k random peers takes time proportional to k.
 //!
 //! The list also defines an overlay graph for broadcasts, which is the same on all nodes that know the same members.
-//! With n nodes sorted by id, the node at position i has the `d` successors d i, d i + 1, ... (modulo n). So a
-//! broadcast reaches all nodes in log n (base d) steps, rounded up, and each node receives d copies (Imase, Itoh,
-//! "Design to Minimize Diameter on Building-Block Network", 1981). If nodes are down or their views differ, most nodes
-//! are still reached through another predecessor.
+//! With `n` nodes sorted by id, the node at position `i` forwards to `d` successors, at positions `d * i`, `d * i + 1`,
+//! and so on (modulo `n`). For example, with 100 nodes and `d = 4`, node 3 forwards to nodes 12 to 15.
+//!
+//! A broadcast reaches all nodes in log `n` (base `d`) steps, rounded up, and each node receives `d` copies (Imase,
+//! Itoh, "Design to Minimize Diameter on Building-Block Network", 1981). If some nodes are down or have different
+//! member lists, most nodes are still reached through another predecessor.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
 //! The probes of the SWIM failure detector (section 3.1 of the paper).
 //!
-//! The periodic exchange serves as the direct probe. If a member does not answer in time, k other members (helpers)
-//! probe it indirectly, so that one lossy path cannot make it suspect. This node retries at the same time. While no
-//! helper has answered, new helpers are asked, in up to [`ROUNDS`] rounds. Each round makes a false positive from
-//! message loss much less likely.
+//! The gossip exchange that a node starts every second serves as the direct probe. If the member does not answer in
+//! time, this node asks other members (helpers) to probe it, so that one lossy path cannot make the member suspect.
+//! This node also calls the member again. Until the probe succeeds or fails, new helpers are asked every `ROUND`, in up
+//! to [`ROUNDS`] rounds. Each round makes a false positive from message loss much less likely.
 //!
 //! 1. At most one probe of a member runs at a time, however many calls to it are in flight.
 //! 2. A probe succeeds on any message from the member, or when one helper reports that the member answers.

@@ -1,5 +1,8 @@
 //! The trust model: which unsigned statements a node believes from which peer.
 //!
+//! In a closed network, every node belongs to an owner. The founder is the owner who created the network, and all other
+//! owners are guests. The founder decides whether a guest's nodes may vote in the consensus on the message history.
+//!
 //! | a node of | is believed about |
 //! |---|---|
 //! | this node's owner, or the founder | everything: it is **trusted** |

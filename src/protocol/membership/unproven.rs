@@ -1,11 +1,14 @@
 //! Limits calls to unverified addresses, to prevent amplification attacks.
 //!
-//! A node calls every member that it hears of, and asks other nodes to probe it too. Without a limit, one forged
-//! message could make the whole network flood any address.
+//! A node calls every member that it hears of, and asks other nodes to probe that member too. Without a limit, one
+//! forged membership message could make the whole network flood a victim's address. An address is unverified until the
+//! member that is said to be there has answered at it, or until a trusted member has signed it as its own.
 //!
-//! 1. An address at which no member has answered gets a burst of [`MOST_CALLS`] calls and then one per [`PAUSE`],
-//!    regardless of who asks and under which id. So a node that starts late or returns is still found soon.
-//! 2. At most [`MOST_ADDRESSES`] such addresses are called in that period.
+//! 1. An unverified address may receive a burst of [`MOST_CALLS`] calls, and then one call per [`PAUSE`]. The limit
+//!    applies to the address, whichever peer asks for the call and whichever node id it gives. Calls never stop
+//!    completely, so a node that starts late or returns is still found soon.
+//! 2. At most [`MOST_ADDRESSES`] different unverified addresses are called per `SPAN` (one minute). At the end of each
+//!    `SPAN`, the counts of both limits are reset.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

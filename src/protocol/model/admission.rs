@@ -1,7 +1,8 @@
 //! Admission to a closed network: invitations, the certificate chain of a node, and expulsion.
 //!
-//! Each owner has a key, and the founder's key identifies the network. A chain of signatures leads from it to every
-//! node:
+//! Every node belongs to an owner. The founder is the owner who created the network, and the owners whom the founder
+//! invites are guests. Each owner has a key, and the founder's key identifies the network. A chain of signatures leads
+//! from the network's key to every node. The part of the chain that certifies a guest's key is the guest's charter:
 //!
 //! ```text
 //! network --> invitation --> guest's key --> invitation --> node     a node of a guest
@@ -13,11 +14,11 @@
 //!    to sign its own key. The complete chain is the node's [`Admission`].
 //! 2. Every membership entry (claim) that nodes gossip carries the admission in its [`Proof`]. So membership spreads by
 //!    ordinary gossip, even to nodes that were offline when the member joined.
-//! 3. An invitation expires, but a membership does not. A node checks an invitation's expiry and number of uses, unless
-//!    a trusted node has already done so. If an invitation is used at two nodes simultaneously, both new nodes are
-//!    admitted.
-//! 4. An [`Expulsion`] overrides all claims about a node, older or newer. It also revokes the node's invitation, so
-//!    that a lost machine cannot spend the remaining uses.
+//! 3. An invitation expires, but a membership does not. When a node first hears of a new member, it checks the
+//!    invitation's expiry and number of uses, unless the news comes from a trusted node. There is no global count: if
+//!    the last use of an invitation is spent at two nodes simultaneously, both new nodes are admitted.
+//! 4. An [`Expulsion`] overrides all claims about a node, older or newer. It also revokes the invitation with which the
+//!    node joined, so that a stolen machine cannot spend the invitation's remaining uses.
 //!
 //! Every signature covers a purpose string, the network's key, and the binary fields.
 

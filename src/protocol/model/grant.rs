@@ -4,7 +4,8 @@
 //!    it, so a new token works everywhere immediately.
 //! 2. A shared link (similar to a presigned URL) is a node's signature over one blob and an expiry time. No node stores
 //!    it.
-//! 3. Both are valid at all nodes of the issuer's owner, until they expire or the issuer is expelled.
+//! 3. Tokens and shared links are valid at all nodes that have the same owner as the issuing node, until they expire or
+//!    the issuing node is expelled.
 //! 4. The [`ledger`] holds the state that a signature cannot carry: revocations, bytes used, and the secrets of S3 key
 //!    pairs.
 

@@ -1,7 +1,8 @@
 //! The horizon: upper bounds on the counters and timestamps that a node accepts from peers.
 //!
-//! Nodes increment the numbers that they receive: a refutation uses the next incarnation, a new coordinator the next
-//! ballot, and a write a later stamp. Without a bound, a peer that sent the maximum value would win forever.
+//! Nodes increment the numbers that they receive. A node refutes a suspicion with the next incarnation number, a new
+//! Paxos leader uses the next ballot, and a write uses a later stamp (hybrid logical clock timestamp). Without a bound,
+//! a peer could send the largest possible value, and no node could ever override it.
 //!
 //! 1. Incarnations, ballots, slots, messages and records are numbered one at a time, so no valid number can exceed the
 //!    number of microseconds since 1970.

@@ -1,8 +1,8 @@
 //! Items: the 16-byte digests of records that set reconciliation compares.
 //!
-//! An item is a keyed hash of the GUID plus a keyed hash of the live versions. Equal items mean equal records, unless
-//! two 64-bit hashes collide, in which case the record's next change reveals the difference. The hash key is derived
-//! from the cluster name, so the items of different clusters are unrelated.
+//! An item is a keyed 64-bit hash of the blob's GUID, followed by a keyed 64-bit hash of the record's versions. Equal
+//! items mean equal records, unless two hashes collide. A collision hides a difference only until the record changes
+//! again. The hash keys are derived from the cluster name, so the items of different clusters are unrelated.
 
 use crate::model::ids::BlobId;
 use crate::model::object::Object;

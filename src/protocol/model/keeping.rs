@@ -3,10 +3,10 @@
 //! A copy is either **kept** (a replica that counts towards the replication factor) or **cache**. A store must follow
 //! these rules:
 //!
-//! 1. It may evict cache at any time, unless a write has pinned it. It removes a kept copy only when nothing references
-//!    it.
-//! 2. An upload is kept. Any other copy becomes kept in the commit in which a new version or a conditional write
-//!    references it.
+//! 1. The store may evict a cached copy at any time, unless a write in progress has pinned it. The store removes a kept
+//!    copy only when nothing references the payload any more.
+//! 2. An uploaded payload is kept. A cached copy becomes kept when a new version or a proposed conditional write
+//!    references it, in the same commit that stores the reference.
 //! 3. Only [`KeepingChange::HandOff`] turns a kept copy into cache.
 
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,10 @@
-//! The layout: the network's settings, such as the replication factor, and the capacity that each node offers.
+//! The layout: the replicated input from which every node computes where payloads are stored. It consists of the
+//! network's settings, such as the replication factor, and each node's offer, which states its capacity and its zone
+//! (failure domain).
 //!
-//! 1. The settings and each node's offer are last-writer-wins registers: the greater value wins, so layouts merge to
-//!    the same result in any order.
-//! 2. If two settings have the same serial number, the one with more copies wins.
+//! 1. The settings and each node's offer are last-writer-wins registers. The value with the higher serial number wins,
+//!    so layouts merge to the same result in any order.
+//! 2. If two versions of the settings have the same serial number, the version with the higher replication factor wins.
 
 use std::collections::BTreeMap;
 use std::fmt;

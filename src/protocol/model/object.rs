@@ -3,8 +3,9 @@
 //! An object is an ordinary blob, so gossip, conflict resolution and repair need no special rules for it.
 //!
 //! 1. Its GUID is a hash of owner, bucket and key ([`BlobId::of_key`]). One bit distinguishes it from a random GUID.
-//! 2. Listings need the key itself, so every payload under such a GUID must carry the matching bucket and key, or it is
-//!    rejected. Only a delete can therefore remove a key from its bucket.
+//! 2. A hash cannot be reversed, but listings need the key. So every version with a payload must carry the bucket and
+//!    key that match its GUID, or the version is rejected. As a result, an overwrite cannot make a key disappear from
+//!    listings. Only a delete can.
 //! 3. A bucket's settings are stored as the object with the empty key.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Records: the live versions of one blob, and conflict resolution between them.
+//! Records: the live versions of one blob, and conflict resolution between them. A version is live until a later write
+//! supersedes it.
 //!
 //! A record is a multi-value register, a state-based CRDT (Shapiro et al., INRIA RR-7506). Concurrent writes are all
 //! kept as siblings, and readers see one deterministic winner. A delete is a version too, a tombstone.
@@ -6,8 +7,9 @@
 //! 1. No version in a record supersedes another one in it, according to their vector clocks.
 //! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order versions arrive.
 //! 3. Merging never invents a version, and never loses one that is not superseded.
-//! 4. Among concurrent versions, a conditional write beats a plain one, so a write that had not seen it cannot undo it.
-//!    Otherwise the tiebreak is last-writer-wins: the greatest (stamp, origin) is the winner.
+//! 4. Among concurrent versions, a conditional write wins over an unconditional write. So a client that had not seen a
+//!    successful compare-and-swap cannot undo it. Otherwise the last writer wins: the winner has the greatest hybrid
+//!    logical clock timestamp, and the id of the writing node breaks ties.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};

@@ -1,12 +1,12 @@
-//! Weighted rendezvous hashing: selects the nodes that keep a payload.
+//! Weighted rendezvous hashing: selects a payload's keepers, which are the nodes that store its replicas.
 //!
 //! Each node gets a pseudo-random distance to the payload, weighted by its capacity, and the nearest nodes are the
 //! keepers (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables", SPAA 2005). As with consistent hashing,
 //! adding or removing a node moves few payloads.
 //!
-//! 1. The first keeper is a node of the founder (the owner who created the network). Further keepers come from
-//!    different zones (failure domains) and different guests, as far as possible.
-//! 2. A node without room for a payload is a keeper only if it already keeps that payload.
+//! 1. The first keeper is a node of the founder (the owner who created the network). As far as possible, no two keepers
+//!    are in the same zone (failure domain) or belong to the same guest (an owner other than the founder).
+//! 2. A node without room for a payload is skipped, unless it already stores a replica of that payload.
 
 use std::collections::BTreeSet;
 

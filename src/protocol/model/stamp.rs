@@ -4,9 +4,10 @@
 //! 48 bits of milliseconds and a 16-bit counter. The paper handles the two parts separately. Here the integer is simply
 //! incremented, and a counter overflow carries into the milliseconds, which preserves the order.
 //!
-//! 1. A stamp created after another one was seen is greater than that one, regardless of clock skew.
-//! 2. A stamp more than [`MAX_AHEAD`] in the future affects only later stamps of the same blob, never the node's clock.
-//!    So one wrong clock cannot advance all clocks in the network.
+//! 1. If a node creates a stamp after it has seen another stamp, the new stamp is greater, regardless of clock skew.
+//!    Rule 2 is the only exception.
+//! 2. A received stamp that is more than [`MAX_AHEAD`] in the future does not advance the node's clock. Only later
+//!    writes to the same blob get a still greater stamp. So one wrong clock cannot advance all clocks in the network.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,8 +1,9 @@
 //! The summary of a record set, which anti-entropy compares to detect and locate differences.
 //!
-//! It has three incrementally updated views of the set. The root hash shows whether two sets differ. The [`Sketch`]
-//! reveals up to about 2800 differences. The roots of 256 partitions split a larger difference into small ones, like
-//! one level of a Merkle tree.
+//! The summary has three parts, all updated incrementally. The root is a hash of the whole set, and shows whether two
+//! sets differ. The [`Sketch`], an invertible Bloom lookup table, identifies up to about 2800 differences. For larger
+//! differences, the set is split into 256 partitions by the hash of the GUID. Each partition has its own root, like one
+//! level of a Merkle tree.
 //!
 //! 1. After any sequence of insertions and removals, the summary equals one computed from scratch. It consists of
 //!    order-independent sums, so an update never scans the set.

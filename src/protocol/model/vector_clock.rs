@@ -1,8 +1,8 @@
 //! Vector clocks (version vectors), which record the writes that a write had seen and so detect concurrent writes.
 //!
-//! They follow Fidge (1988) and Mattern (1989), except that a node's entry is the [`Stamp`] of its last write instead
-//! of a counter. A counter could be reused after a crash or a restore from backup. A stamp cannot, because it must
-//! exceed every stamp in the record.
+//! They follow Fidge (1988) and Mattern (1989), except that a node's entry is the [`Stamp`] (hybrid logical clock
+//! timestamp) of its last write instead of a counter. A counter value could be reused after a crash or a restore from
+//! backup. A stamp is not reused, because it follows the wall clock and must exceed every stamp in the blob's record.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 //! answers clients.
 //!
 //! 1. All changes to the history that one input causes are written to disk in one atomic commit.
-//! 2. A client that sends a message receives exactly one reply: when the message is durable or, if the client waits for
-//!    delivery, when the message is delivered or the timeout expires. For an ordered message, the reply does not wait
-//!    for the delivery to become durable if this node has already stored the message's batch as an accepted Paxos
-//!    proposal.
+//! 2. A client that sends a message receives exactly one reply. A client that does not wait for delivery receives it
+//!    when the message is durable. A client that waits receives it when the message is delivered or the timeout
+//!    expires. The delivery must normally be durable too. For an ordered message, it is enough that this node has
+//!    stored the batch containing the message as an accepted Paxos proposal.
 //! 3. Messages that clients send while the node is joining a history are held, and accepted once it has joined.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -7,9 +7,10 @@
 //!
 //! For read-after-write consistency, a node pushes a new record to the members and waits for their answers:
 //!
-//! 1. Reads and listings use the store, so a member answers only when its store has every pushed version, or a version
-//!    that supersedes it.
-//! 2. A node waits only for members that it trusts. Otherwise a guest could slow down all its writes.
+//! 1. Reads and listings see only what is committed to the store. So a member answers only when its store has every
+//!    pushed version, or a version that supersedes it.
+//! 2. A node waits only for members that it trusts, which are the nodes of its own owner and of the network's founder.
+//!    Otherwise another owner could slow down all writes at this node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,14 +1,19 @@
 //! Trust in a closed network: admission, expulsion, ownership of blobs, and grants. In an open network every node is a
 //! member and nothing is signed.
 //!
+//! Every node of a closed network belongs to an owner, and the founder is the owner who created the network. A node
+//! trusts the nodes of its own owner and those of the founder. A GUID that a node generates contains the id of its
+//! owner. A GUID without an owner is called common. A grant is the set of permissions of a token or an S3 key pair, and
+//! the ledger lists an owner's grants.
+//!
 //! Ownership:
 //!
 //! 1. A version is valid if it is signed by a node of the GUID's owner or of the founder. For a common GUID, any
 //!    member's signature is enough.
-//! 2. A node verifies this only for versions that come from an untrusted node, so a network with one owner verifies
-//!    nothing.
-//! 3. The check ignores whether the writer was expelled later. Otherwise, nodes that received a version before the
-//!    expulsion would never converge with the others.
+//! 2. A node checks the signature only if an untrusted node sent the version. So in a network with one owner, no
+//!    version is checked.
+//! 3. The check ignores whether the writer has been expelled since. Otherwise, nodes that received a version before the
+//!    expulsion would keep it while the other nodes reject it, and they would never converge.
 //!
 //! Grants:
 //!

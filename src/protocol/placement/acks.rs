@@ -1,12 +1,13 @@
-//! Acks (write acknowledgements): on how many nodes is a version durable?
+//! Acks (write acknowledgements): count the nodes on which a new version is durable, for clients that ask for more than
+//! one copy (`?copies=N`).
 //!
-//! On the writing node, [`Copies`] counts the acks for writes whose client asked for more than one copy, and asks more
-//! peers while acks are missing. On the other nodes, [`Owed`] remembers which peer wants an ack for which version,
-//! until both record and payload are on disk.
+//! On the writing node, [`Copies`] counts the acks of each such write, and asks more peers while acks are missing. On
+//! the other nodes, [`Owed`] remembers each request for an ack until both the record and the payload are on disk.
 //!
-//! 1. A node sends an ack only when the persisted record has the version, or one that supersedes it, and that version's
-//!    payload is durable.
-//! 2. A node counts once, however often it answers. All nodes of one guest together count once.
+//! 1. A node sends an ack only when its disk has the version, or a version that supersedes it, together with the
+//!    payload of the version that it has.
+//! 2. A node counts once, however often it answers. All nodes of an untrusted owner (a guest) together count as one
+//!    copy.
 //! 3. Both tables are bounded. When [`Copies`] is full, the write is refused. When [`Owed`] is full, the request is
 //!    dropped and the writing node asks other peers.
 

@@ -1,16 +1,20 @@
-//! Handoff: the only way for a node to stop keeping a copy. The copy then becomes cache and may be evicted.
+//! Handoff: the only way for a node to give up a replica (a kept copy) of a payload that is still referenced. The copy
+//! then becomes cache and may be evicted. The protocol prevents two nodes from each dropping their copy because the
+//! other has one.
 //!
 //! 1. The node marks its copy as being handed off. While the copy is marked, the node does not confirm it to other
-//!    nodes that want to hand off theirs.
-//! 2. It asks the keepers (the payload's replica set) to confirm their copies, and sends the payload's [`Names`]. A
-//!    keeper confirms only if it has read and verified its copy, and the copy is kept, unmarked, and referenced by the
-//!    same records.
-//! 3. If enough keepers confirm this request within [`VALID`], one commit turns the copy into cache, unless the records
-//!    that reference it have changed. The mark ends after that commit, or when the node gives up.
+//!    nodes that want to hand off their own copies.
+//! 2. The node asks the keepers (the payload's replica set) to confirm their copies. The request carries a hash of all
+//!    records that reference the payload ([`Names`]). A keeper confirms only if it has read and verified its copy, the
+//!    copy is neither cache nor marked, and the same records reference the payload at the keeper.
+//! 3. If enough keepers confirm within [`VALID`] of the request, one commit turns the copy into cache. The commit has
+//!    no effect if the records that reference the payload have changed meanwhile. The mark is removed after the commit,
+//!    or when the node abandons the handoff.
 //!
-//! "Enough" is the network's replication factor, no matter how few nodes this node can reach. Concurrent handoffs are
-//! safe: consider the node that marked its copy last. The keepers that it counted were unmarked after that moment, so
-//! they still have their copies.
+//! "Enough" is the network's replication factor, no matter how few nodes this node can reach. To see that concurrent
+//! handoffs are safe, consider the node that marked its copy last. Each keeper that confirmed to this node had an
+//! unmarked copy at a time when all the other handoffs had already set their marks. So none of these keepers is handing
+//! off, and they all still have their copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,13 +1,15 @@
-//! Maintains and gossips the layout: the network's settings, and the capacity that each node offers.
+//! Maintains and gossips the layout, from which nodes compute where payloads are stored. The layout consists of the
+//! network's settings and each node's offer, which states its capacity and its zone (failure domain).
 //!
 //! A periodic capacity check updates this node's offer, and marks nodes that have been down for too long so that repair
 //! replaces their copies.
 //!
-//! 1. The node that creates the message history gives a new network its settings.
-//! 2. Only the founder's nodes change the settings, and a node accepts settings only from a node that it trusts.
-//! 3. A node accepts an offer only from a peer that it trusts to speak for the owner of the offering node. It never
-//!    accepts its own offer from a peer.
-//! 4. A node pushes its own changes to a few peers immediately. Anti-entropy repairs any other difference.
+//! 1. The node that creates the message history (the consensus log) also chooses the initial settings of a new network.
+//! 2. Only nodes of the founder (the owner who created the network) change the settings. A node accepts settings only
+//!    from nodes of the founder or of its own owner.
+//! 3. A node accepts an offer only from a peer that belongs to the founder, to this node's owner, or to the owner of
+//!    the offering node. A node never lets a peer overwrite its own offer.
+//! 4. A node pushes its own changes to `TOLD` random peers immediately. Anti-entropy repairs any other difference.
 
 use std::time::Duration;
 

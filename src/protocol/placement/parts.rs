@@ -1,16 +1,18 @@
-//! Splits the download of a large payload into parts: which bytes have arrived, which are in flight from which holder,
-//! and what to request next.
+//! Splits the download of a large payload into parts, so that several holders (peers that have the payload) can send it
+//! in parallel. This module tracks which bytes have arrived and which are in flight, and chooses what to request next.
+//! A transfer is the download from one holder.
 //!
 //! All transfers of one payload share one [`Parts`]. The runtime owns it, because only the runtime sees the bytes. The
 //! code lives in the core so that the real node and the simulator divide the work by the same rules.
 //!
 //! 1. No byte is requested by two transfers at once, and no byte that has arrived is requested again.
-//! 2. Bytes that a reader is waiting for come first. After them the lowest offsets come first, which suits streaming
-//!    readers.
-//! 3. When a transfer ends early, the rest of its part is assigned again.
-//! 4. Running transfers keep their parts while unassigned bytes remain. After that, a [stalled](STALL) part is
-//!    reassigned and a [slow](SLOW) one is split in half (work stealing). So no reader waits for the slowest holder,
-//!    and only bytes already in flight can arrive twice.
+//! 2. Bytes that a reader is waiting for are requested first. The other bytes are requested in ascending order, which
+//!    suits streaming readers.
+//! 3. When a transfer ends early, the rest of its part becomes available to other transfers.
+//! 4. While unassigned bytes remain, a running transfer keeps its part, unless the part has stalled and a reader is
+//!    waiting for it. When all bytes are assigned, an idle transfer takes over a [stalled](STALL) part, or half of a
+//!    [slow](SLOW) part (work stealing). So no reader waits for the slowest holder, and only bytes already in flight
+//!    can arrive twice.
 //! 5. Bytes count as arrived only in complete groups of 16 KiB, as soon as each group is verified against the hash
 //!    tree.
 //!

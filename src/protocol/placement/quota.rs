@@ -1,8 +1,11 @@
-//! Storage quotas: a guest may store as many bytes as its own nodes contribute, counting all copies.
+//! Storage quotas in a closed network. A guest is an owner of nodes whom the network's founder has invited. A guest may
+//! store as many bytes as its own nodes contribute, counting all copies. For example, with three copies, a guest that
+//! contributes 300 GB may upload 100 GB.
 //!
 //! 1. A guest's node refuses an upload that would exceed the quota. A guest above its quota is **overdrawn**.
 //! 2. While a guest is overdrawn, the nodes of other owners accept no new payloads of that guest.
-//! 3. A payload that a trusted node already keeps is exempt, so repairs and drains continue and no blob loses a copy.
+//! 3. Rule 2 does not apply to a payload of which a trusted node already has a replica. So repairs and the draining of
+//!    nodes continue, and no existing blob loses a copy.
 
 use std::collections::BTreeSet;
 

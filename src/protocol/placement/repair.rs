@@ -1,10 +1,13 @@
 //! Repair (re-replication and rebalancing): a node compares the payloads that it keeps with those that it should keep.
 //!
-//! A repair round takes payloads from the repair queue and counts the replicas of those that concern this node. The
-//! node then fetches the payloads that it should keep, and starts a handoff for those that are surplus here because
-//! their assigned nodes (keepers) already have them. Uploads, node failures and drains are all handled this way.
+//! A repair round takes payloads from the repair queue. For each payload that this node stores or may have to store, it
+//! asks the likely holders whether they have a replica. If placement assigns the payload to this node, the node fetches
+//! it. If placement assigns it to other nodes (its keepers) and they already have it, the node starts a handoff, which
+//! turns its surplus replica into cache. The same procedure handles new uploads, failed nodes and nodes that are being
+//! drained.
 //!
-//! Fetches are throttled to the repair rate, unless no trusted node has a copy of the payload.
+//! Fetches are throttled to the configured repair rate. A payload of which no trusted peer has a replica may be in
+//! danger of being lost, so its fetch is not throttled.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

@@ -1,7 +1,8 @@
-//! The repair queue: the payloads that a node has to check, and when.
+//! The repair queue: the payloads whose replicas this node has to check, and when to check each.
 //!
 //! 1. A payload stays in the queue until a repair round finds nothing to do for it. Retries use exponential backoff.
-//! 2. After the layout changes, a sweep goes through all payloads, one page at a time.
+//! 2. When the layout (the replication settings and the nodes' capacities) changes, a sweep checks all payloads, one
+//!    page at a time.
 //! 3. The queue holds at most [`MAX_LISTED`] payloads. A later sweep finds those that did not fit.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,18 @@
-//! Synchronous replication: a client waits until a version is durable on a second node, if any node can store it.
+//! Synchronous replication: makes a client wait until its write is durable on a second node, so that losing one disk
+//! does not lose an acknowledged write. S3 uploads use this. If no other node could store the write, the client does
+//! not wait.
 //!
-//! 1. A peer is **eligible** if it is alive or suspect, this node trusts it, and it has not announced that it is
-//!    draining or has no room for the payload. With a replication factor of one, no peer is eligible.
-//! 2. The wait succeeds with an ack from a trusted peer, or as soon as no peer is eligible. So a suspect peer keeps the
-//!    client waiting until it answers or is declared dead, and a guest can neither delay nor fake a second copy.
-//! 3. The wait fails when it times out, when the node stops, or when too many clients are waiting. The version is not
-//!    rolled back.
+//! A peer reports its durable copy with an acknowledgement (ack). A node trusts the nodes of its own owner and those of
+//! the network's founder. The other owners in a closed network are called guests.
+//!
+//! 1. A peer is **eligible** if it is alive or suspect, this node trusts it, and it has not announced that it is being
+//!    drained or lacks room for the payload. With a replication factor of one, no peer is eligible.
+//! 2. The wait succeeds when a trusted peer sends an ack, or as soon as no peer is eligible. If the only eligible peer
+//!    is suspected of having failed, the client waits until that peer sends an ack or is declared dead. An untrusted
+//!    peer cannot delay the client, because it is never eligible. It cannot fake a second copy either, because its acks
+//!    are ignored.
+//! 3. The wait fails when it times out, when the node stops, or when `MAX_WAITING` clients are already waiting. The
+//!    write is not rolled back: it stays on this node and is still replicated in the background.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,30 +1,36 @@
 //! The transfer scheduler: decides which payload to fetch from which peer, and when.
 //!
-//! Gossip carries records, never payloads. When a node learns of a version whose bytes it lacks, it queues a **want**:
-//! a pending download. There is one want per payload, so concurrent cache misses share one download (request
-//! coalescing, or single flight). A **holder** is a peer that has the payload.
+//! Gossip carries only records (metadata), never payloads (file contents). When a node needs a payload that it lacks,
+//! it queues a pending download, called a **want**. There is one want per payload, so concurrent cache misses share one
+//! download (request coalescing, or single flight). A **holder** is a peer that has the payload. A **transfer** fetches
+//! from one holder. A **repair** is a download that restores or moves a replica in the background.
 //!
-//! 1. A small payload is fetched from one holder at a time. A payload of [`PARALLEL_FROM`] bytes or more is fetched
+//! 1. A payload of less than [`PARALLEL_FROM`] bytes is fetched from one holder at a time. A larger payload is fetched
 //!    from up to [`MAX_HOLDERS`] holders in parallel, and the runtime divides the bytes between them
-//!    ([`crate::placement::parts`]). The want ends as soon as one transfer reports that the payload is complete. If one
-//!    holder fails, the other transfers continue.
-//! 2. Flow control limits the bytes in flight, per peer and in total, so that throughput is not bound to one payload
-//!    per round trip. Each [`Lane`] has its own limits, so long transfers do not delay short ones. A want whose holders
-//!    are all busy waits for a transfer to end. A parallel download adds one holder every [`WIDENING`], but only after
-//!    all other wants that are due have been served.
-//! 3. A want ends when the bytes have arrived or no record references them. Until then it is retried, with a backoff
-//!    that ends early when an absent holder returns. At most [`MAX_WANTS`] are in memory, and the queue is refilled
-//!    from the store when it [runs low](Transfers::is_short). Wants in backoff are evicted first, so unavailable
-//!    payloads do not block others.
-//! 4. Small payloads are batched into one call. If all likely holders of a payload have been tried, it may be added to
-//!    a batch for a peer that is not known to hold it.
-//! 5. A payload for which a client waits has priority, and other peers are tried when its known holders are busy.
-//! 6. If records disagree about a payload's size, one of them is false. Each size is tried in turn.
-//! 7. A large payload that only repair needs is **throttled** to the repair rate. At most [`MAX_THROTTLED`] such
-//!    transfers run at once, each from a different peer, and one payload never occupies all of them. The throttle is
-//!    lifted if a reader or an upload needs the payload too.
-//! 8. A repair does not start before its scheduled time. Repairs may fill only three quarters of the queue, and are
-//!    evicted from it only when other wants have filled the rest.
+//!    ([`crate::placement::parts`]). The want ends as soon as any transfer reports that the payload is complete. If one
+//!    holder fails, the transfers from the other holders continue.
+//! 2. Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of payloads, so that many
+//!    payloads can be fetched in one round trip. Each class of transfers ([`Lane`]) has its own limits, so long
+//!    transfers do not delay short ones. If all holders of a payload are at their limit, the want waits for a transfer
+//!    to end. A parallel download adds one holder every [`WIDENING`], but only after all other wants that are due have
+//!    been served.
+//! 3. A want ends when its payload has arrived, or when no record references the payload any more. Until then the want
+//!    is retried with backoff. The backoff ends early when a holder that was down returns. The queue in memory holds
+//!    [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it [runs
+//!    low](Transfers::is_short). A full queue evicts a want that is in backoff, so unavailable payloads do not block
+//!    available ones.
+//! 4. Payloads of up to `SMALL` bytes are batched into one call. If all likely holders of such a payload have been
+//!    tried, the payload may be added to a batch for a peer that is not known to hold it.
+//! 5. A payload for which a client waits goes to the front of the queue. If its known holders are busy, random other
+//!    peers are tried.
+//! 6. If two records give different sizes for the same payload hash, one record is false. Each size is tried in turn.
+//! 7. A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate. At most
+//!    [`MAX_THROTTLED`] throttled transfers run at once, each from a different peer, and they are never all for the
+//!    same payload. The throttle is lifted when the payload is also requested for another reason, such as a client's
+//!    read or the replication of a new upload.
+//! 8. A repair does not start before its scheduled time. Repairs are queued only while the queue is less than three
+//!    quarters full (`MAX_WANTS_FOR_REPAIR`). So a repair is evicted only after downloads for reads and new uploads
+//!    have filled the last quarter.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;

@@ -1,17 +1,19 @@
 //! Set reconciliation, the repair step of anti-entropy: two nodes find the records in which they differ and exchange
 //! them, at a cost proportional to the difference.
 //!
-//! The answer to an exchange carries the peer's root hash and the first cells of its IBLT ([`crate::model::sketch`]).
-//! If these do not decode, the initiator requests the following, each only if the previous step was not enough:
+//! Every second, a node (the initiator) compares the root hash of its records with that of a random peer. If the hashes
+//! differ, the peer's answer carries the first cells of its sketch, which is an invertible Bloom lookup table
+//! ([`crate::model::sketch`]). If these cells are too few to decode the difference, the initiator requests the
+//! following, each only if the previous step was not enough:
 //!
-//! 1. more cells of the same sketch, as many as the first cells suggest;
-//! 2. the roots of the 256 partitions, and fresh sketches of the partitions that differ;
-//! 3. the full item list of a partition whose sketch does not decode.
+//! 1. more cells of the same sketch, according to the size of the difference that the first cells suggest;
+//! 2. the root hashes of the 256 partitions of the record set, and then a sketch of each partition that differs;
+//! 3. the digests (items) of all records in a partition whose sketch does not decode.
 //!
-//! The initiator then requests and sends records in pages, with several calls in flight. If the merged record differs
-//! from the one received, it is sent back. So a record that changed on both sides is sent once in each direction, and
-//! any other differing record is sent only once. A node that lacks most of a peer's records copies a
-//! [snapshot](crate::sync::snapshot) first.
+//! The initiator then requests and sends the differing records in pages, with several calls in flight. It merges each
+//! received record with its own, and sends the result back if the result differs from what it received. So a record
+//! that changed on both sides is sent once in each direction, and any other differing record is sent only once. A node
+//! that lacks most of a peer's records copies a [snapshot](crate::sync::snapshot) first.
 //!
 //! Invariants:
 //!
@@ -22,10 +24,10 @@
 //!    this rule.
 //! 3. A sketch only decides which records are exchanged. Records are merged, never replaced, so a wrong decoding costs
 //!    only a retry.
-//! 4. The last step cannot fail to decode, so two nodes that stay connected converge.
-//! 5. A reconciliation that waits long for its last few records gives way to a reconciliation with another peer.
-//!    Otherwise one lost message would delay those records for a whole timeout. Records that arrive late are still
-//!    merged.
+//! 4. The last step, a plain list of digests, needs no decoding. So two nodes that stay connected converge.
+//! 5. If a reconciliation has only a few records left and has waited for them for `GIVES_WAY`, a reconciliation with
+//!    another peer may replace it. Otherwise one lost message would delay these records until the call times out. If
+//!    the first peer's answer arrives late, its records are still merged.
 
 mod finding;
 mod serving;

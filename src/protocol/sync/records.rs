@@ -1,7 +1,8 @@
-//! The record set as the core sees it: the committed records, plus an overlay of changes that are not durable yet.
+//! The record set as the protocol core sees it: the records committed to the store, plus an in-memory overlay of
+//! changes that are not durable yet.
 //!
-//! 1. A read sees every change made on this node, durable or not.
-//! 2. The summary always describes the set including the overlay.
+//! 1. A read by the core sees every change made on this node, durable or not.
+//! 2. The summary (the hashes that anti-entropy compares) always describes the set including the overlay.
 //! 3. A record that contains a version written by this node is not sent to peers until that version is durable.
 //!
 //! The overlay holds at most [`MAX_PENDING`] records. When it is full the node applies backpressure: it refuses

@@ -6,12 +6,13 @@
 //!
 //! 1. At most one rumor call to a peer is in flight. Later changes are batched into the next call, so a burst of writes
 //!    costs one call per batch, not one per write.
-//! 2. A peer's queue holds at most [`MAX_QUEUED`] records, and as many member claims and suspicions. Anti-entropy
-//!    delivers the rest.
-//! 3. A member's state (its claim) is looked up when the call is made, not when it is queued, so it is never stale.
-//! 4. After a quiet period, a membership change is sent immediately. Otherwise changes are collected and sent to
-//!    [`FAN_OUT`] peers every [`NEWS_INTERVAL`]. So a thousand nodes that start together do not make a call for every
-//!    claim.
+//! 2. A peer's queue holds at most [`MAX_QUEUED`] records. The same limit applies to its membership changes, and to its
+//!    suspicions of failed members. Anti-entropy delivers the records and membership changes that do not fit.
+//! 3. A queue holds only the id of a changed member. The member's state is looked up when the call is made, so the call
+//!    never carries a stale state.
+//! 4. After a quiet period, a membership change is sent immediately. Further changes are collected and sent together to
+//!    [`FAN_OUT`] peers every [`NEWS_INTERVAL`]. So a thousand nodes that start together do not make a separate call
+//!    for every new member.
 //! 5. The cost of sending depends on how much there is to send, not on how many peers have a queue.
 
 use std::collections::{BTreeMap, BTreeSet};

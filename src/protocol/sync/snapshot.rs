@@ -1,19 +1,20 @@
 //! Snapshots (initial sync): a new node copies records in bulk, from several peers in parallel.
 //!
-//! If a node has less than half of a peer's records, copying all of them is cheaper than finding the missing ones. The
-//! same holds for each partition, so a node that is far behind selects the partitions of which it has less than half.
-//! It divides them into key ranges, called stretches, and assigns the next stretch to each idle peer.
+//! If a node has less than half of a peer's records, copying all records is cheaper than finding the missing ones. The
+//! record set is split into 256 partitions by hash, and the same reasoning applies to each partition. So a node that is
+//! far behind selects the partitions in which it has less than half of the records. It groups them into key ranges,
+//! called stretches, and assigns the next stretch to each idle peer.
 //!
 //! 1. Stretches are disjoint, so no two peers are asked for the same record.
 //! 2. At most [`MAX_SOURCES`] peers are used, each for one page at a time.
 //! 3. If a page does not arrive, the rest of its stretch is queued again. Nothing is skipped.
 //! 4. Progress is not saved separately. After a crash the node compares partitions again, and skips those of which it
 //!    has at least half.
-//! 5. Space in the buffer of records that are not yet durable (the overlay) is reserved before a page is requested, so
-//!    no record is dropped on arrival.
-//! 6. A snapshot ends when it is complete, after [`MAX_PAGES`], or when fewer than [`LEAST_GAIN`] records arrived
-//!    within [`MAX_STALL`]. A normal reconciliation follows. It fetches the remainder and sends the records that only
-//!    the new node has.
+//! 5. Received records wait in a bounded buffer (the overlay) until they are durable. Space in this buffer is reserved
+//!    before a page is requested, so no record is dropped on arrival.
+//! 6. A snapshot ends when it is complete, after [`MAX_PAGES`] pages, or when fewer than [`LEAST_GAIN`] new records
+//!    have arrived within [`MAX_STALL`]. A normal set reconciliation follows. It fetches the remaining records, and
+//!    sends the records that only the new node has.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

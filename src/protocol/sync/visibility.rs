@@ -1,4 +1,5 @@
-//! Read-after-write consistency: tracks which clients wait for which members to serve a record (proposal 0030).
+//! Read-after-write consistency (proposal 0030). After a write, the node pushes the new record to the live members, and
+//! the client waits until they can serve it. This module tracks which clients are waiting for which members.
 //!
 //! 1. At most one call to a member is in flight. The next call carries the records of all clients that arrived
 //!    meanwhile.

@@ -1,8 +1,8 @@
 //! A buffer for causal messages that arrive before their dependencies.
 //!
-//! They wait in memory, usually briefly. This node has not acknowledged them, so it may drop them at any time and the
-//! sender will retransmit them. Each message is indexed by its first missing dependency, and is checked again only when
-//! that one arrives.
+//! Such messages wait in memory, usually briefly. This node has not acknowledged them, so it may drop them at any time
+//! and the sender will retransmit them. Each message is stored with its first missing dependency. The message's other
+//! dependencies are checked again only when that dependency has arrived.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,11 @@
-//! Messages that other nodes have forwarded to this one to be ordered.
+//! Messages that other nodes have forwarded to this node, so that the coordinator (the Paxos leader) puts them into the
+//! log. This node is either the coordinator or relays them to it.
 //!
-//! 1. A node forwards its message repeatedly until it is ordered. When the repetitions stop, the message has been
-//!    ordered elsewhere or cannot be ordered, and it is dropped.
-//! 2. A node relays a message to the coordinator only if it came directly from its origin. So two nodes cannot keep a
-//!    message circulating after its origin is gone.
-//! 3. These messages are limited in number and size.
+//! 1. The sender forwards a message repeatedly until the message is ordered. If no repetition arrives for `STALE`, the
+//!    message has been ordered elsewhere or cannot be ordered, and this node drops it.
+//! 2. A node relays a message only if it came directly from its origin (the node that accepted it from a client). So
+//!    two nodes cannot keep a message circulating after its origin is gone.
+//! 3. Forwarded messages are limited in number (`MAX_WAITING`) and total size (`MAX_BYTES`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

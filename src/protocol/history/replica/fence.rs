@@ -4,15 +4,17 @@
 //! A disk that was copied or restored from a backup lacks some of its node's messages, ballots and votes. If the node
 //! reused their ids, peers could deliver different messages under one id. Therefore:
 //!
-//! 1. After startup a node is silent until a quorum of voters has reported its progress and what it has seen from this
-//!    node. It does not vote or start a ballot. It accepts its clients' messages but **withholds** them: they are on
-//!    disk and no peer hears of them. When the fence is lifted, the node retransmits the undelivered messages that it
-//!    sent before the restart. Those on the ordered channel are forwarded even before the fence is lifted, because
-//!    peers may already know them.
-//! 2. A node replaces its key when peers have seen a message, ballot or vote of its own that it does not remember.
+//! 1. After startup, a node is fenced until it has caught up with a quorum of voters. Each of these voters also reports
+//!    the last messages and votes that it has seen from this node. A fenced node does not vote or start a ballot. It
+//!    accepts its clients' messages but **withholds** them: they are on disk, and no peer hears of them. Undelivered
+//!    messages that the node had sent before the restart are retransmitted. For causal messages, this happens when the
+//!    fence is lifted. Ordered messages are forwarded immediately, because peers may already know them.
+//! 2. If peers have seen a message, ballot or vote from this node that is not on its disk, the node replaces its key.
+//!    The node id is derived from the key, so the node continues under a new identity.
 //! 3. A withheld message gets a new id under the new key, since no peer has seen the old id. A message that was already
 //!    sent keeps its id, and the node relays it like any other node's message.
-//! 4. With a new key the node is a learner. The accepted batches and promises on its disk belong to the old key.
+//! 4. With a new key, the node is a learner (a node without a vote). The Paxos promises and accepted batches on its
+//!    disk belong to the old identity.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,12 +1,14 @@
-//! Fork (split brain) detection: notices that a peer has a different batch in a decided slot. Paxos prevents this
-//! unless a voter lies or its disk has lost a vote.
+//! Fork (split brain) detection: notices that a peer has a different batch of messages in a decided slot (log
+//! position). Paxos prevents this unless a voter lies or its disk has lost a vote.
 //!
-//! 1. The last [`Link`] of the hash chain is part of the history's fingerprint, which nodes compare in every gossip
-//!    exchange, so a difference is noticed. The node then asks for the peer's progress, and the answer contains the
-//!    link of the last slot that both have.
-//! 2. If that link differs, a binary search finds the first slot that differs. Each call and each answer carries a
-//!    link, so both nodes find that slot.
-//! 3. A fork is only reported. The peer may be lying, so its report must not stop this node.
+//! The decided slots form a hash chain. The link of a slot is a hash of that slot and all earlier slots.
+//!
+//! 1. The last [`Link`] is part of the history's fingerprint, which nodes compare in every gossip exchange. If the
+//!    fingerprints differ, the node asks how far the peer's log reaches. The answer contains the peer's link for the
+//!    last slot that both nodes have.
+//! 2. If the two nodes have different links for that slot, a binary search finds the first slot that differs. Each call
+//!    and each answer carries a link, so both nodes learn the result.
+//! 3. A fork is only reported to the operator. The node keeps running, because otherwise a lying peer could stop it.
 
 use std::collections::BTreeMap;
 

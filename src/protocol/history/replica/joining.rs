@@ -1,13 +1,16 @@
-//! Creates a history, joins one, or switches to another.
+//! Creates a history (a replicated message log), joins an existing history, or switches to another. Nodes that start
+//! separately can each create a history, and have to agree on one when they meet.
 //!
-//! 1. Until the new history is on disk, the node neither sends nor accepts anything in it, and the old history does not
-//!    change.
-//! 2. Without an operator's command, a node leaves a history in only two cases: a quorum has reported that nothing was
-//!    decided or delivered in it, or a majority of its first voters has left it and this node has received nothing from
+//! 1. Until the switch is on disk, the node neither sends nor accepts anything in the new history, and its copy of the
+//!    old history does not change.
+//! 2. Without an operator's command, a node leaves a history in only two cases. In the first, nothing was decided or
+//!    delivered in the history, as far as this node knows after it has created the history or asked a quorum. In the
+//!    second, a majority of the history's initial voters has left, and this node has accepted and delivered nothing in
 //!    it.
-//! 3. A node never rejoins a history, because it must not reuse a sequence number there.
-//! 4. If the creating node has met two other nodes, they are voters from the start. Losing the creating node then loses
-//!    no delivered message, and the others can continue without it.
+//! 3. A node never rejoins a history that it has left. It numbers its messages from 1 when it joins, so it would reuse
+//!    message ids.
+//! 4. If the creating node has already reached two other nodes, all three are voters from the start. Losing the
+//!    creating node then loses no delivered message, and the other two can continue without it.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,18 @@
-//! Assigns ids to a node's own ordered messages.
+//! Assigns sequence numbers, and thus ids, to the ordered messages that this node accepts from its clients.
 //!
-//! To save latency, a node sends a message while its disk is still writing it. After a crash, peers may therefore know
-//! a message that never reached the disk, and that message's id must never be reused:
+//! To reduce latency, a node sends a message while its disk is still writing the message. After a crash, peers may
+//! therefore know a message that never reached the disk. The restarted node must not give the same number to a
+//! different message. Two rules prevent that:
 //!
-//! 1. The first message after a start is durable before it is sent. A later message is sent only if its number is at
-//!    most [`EARLY`] above the last durable one.
-//! 2. So a restarted node skips [`EARLY`] numbers. The first message after the gap names the last one before it
-//!    ([`Message::follows`](crate::history::message::Message::follows)). Messages that were sent but lost in the crash
-//!    are ordered between those two, or not at all.
+//! 1. After startup, the node sends its first message only when that message is durable. It sends a later message early
+//!    only if the number is at most [`EARLY`] above the number of the last durable message.
+//! 2. A restarted node skips [`EARLY`] numbers. Its first new message lists the last message on its disk as a
+//!    dependency, which tells peers that the gap is intended
+//!    ([`Message::follows`](crate::history::message::Message::follows)).
+//!
+//! For example, `EARLY` is 256, and a node crashes with messages up to number 10 on disk, after it has also sent 11
+//! and 12. It restarts with number 267, which depends on 10. Messages 11 and 12 are either ordered after 10 and before
+//! 267, or never ordered.
 
 use crate::history::message::{Channel, MessageId};
 use crate::model::ids::NodeId;

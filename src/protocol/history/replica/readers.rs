@@ -1,10 +1,13 @@
-//! Filters what a replica accepts from **readers**: the nodes of guests that may not vote. They are not trusted at all.
+//! Filters what this node's replica of the history (the replicated message log) accepts from untrusted nodes.
+//!
+//! In a closed network, a guest is an owner of nodes whom the network's founder has invited. If a guest may not vote,
+//! other owners treat its nodes as **readers**.
 //!
 //! 1. A reader may request any part of the history, but nothing that it reports about the history is believed.
-//! 2. A reader may send only ordered messages. It could send two nodes different causal messages with one id
-//!    (equivocation), whereas a slot has the same content everywhere.
-//! 3. A reader's message is queued only if it can be ordered next, and at most [`MAX_WAITING`] are queued for one
-//!    guest.
+//! 2. A reader may send only ordered messages. With causal messages it could equivocate, that is, send two nodes
+//!    different messages under one id. Consensus gives an ordered message the same content everywhere.
+//! 3. A reader's message is queued only if nothing prevents ordering it: it is next in its sender's sequence, and its
+//!    dependencies are delivered. At most [`MAX_WAITING`] messages are queued for all nodes of one guest together.
 
 use super::Replica;
 use crate::history::causal::Tell;

@@ -1,10 +1,12 @@
-//! One traversal over the parts of any history call or answer, and the validation built on it.
+//! Validates the calls and answers that nodes exchange about the history (the replicated message log). A single
+//! traversal visits every message, id, ballot, number and list in them, so each rule is written once.
 //!
 //! A node checks these rules before a call or an answer changes any state:
 //!
-//! 1. Every list has a maximum length, and every number lies within the [`Horizon`].
-//! 2. Causal messages and their ids appear only in broadcasts (news) and catch-up pages, and ordered messages only in
-//!    batches and forwarded lists. So neither channel ever receives an id of the other.
+//! 1. Every list has a maximum length, and every number is small enough to be plausible (see [`Horizon`]).
+//! 2. Causal messages and their ids appear only in broadcasts (`News`) and in catch-up. Ordered messages appear only in
+//!    Paxos batches and in lists forwarded to the leader. So the causal channel never receives an ordered message, and
+//!    the ordered channel never receives a causal message.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,13 @@
-//! The signatures that a node of a closed network puts on its membership claims and its versions.
+//! The signatures that a node of a closed network puts on its claims (its gossiped membership entries) and on the
+//! versions of blobs that it writes.
 //!
-//! 1. A node signs its address and incarnation together with its admission, so no other node can forge any of them. The
-//!    state in a claim (alive, suspect, dead) is the opinion of other nodes and is not signed.
-//! 2. Key rotation: the old key signs the new one. The node id, which is derived from the first key, does not change.
-//! 3. A node signs each of its versions together with the blob's GUID.
+//! 1. A node signs its address and incarnation number together with its admission (its certificate chain), so no other
+//!    node can forge any of them. The state in a claim (alive, suspect, dead) is the opinion of other nodes and is not
+//!    signed.
+//! 2. When a node rotates its key, the old key signs the new key. The node id is derived from the first key, and does
+//!    not change.
+//! 3. A node signs each of its versions together with the blob's GUID, so a version cannot be replayed for another
+//!    blob.
 
 use serde::{Deserialize, Serialize};
 

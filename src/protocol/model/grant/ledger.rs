@@ -1,11 +1,12 @@
-//! The ledger: the grants that one owner's nodes have issued, with their revocations and usage.
+//! The ledger: the replicated list of the grants (permissions of tokens and S3 key pairs) that one owner's nodes have
+//! issued. It records which grants are revoked, and how many bytes were uploaded under each.
 //!
 //! 1. The ledger is a CRDT, so merges give the same result in any order: a revocation is permanent, and each node's
 //!    byte counter only grows.
-//! 2. A ledger keeps the [`MAX_KEPT`] grants that expire last. This does not depend on the current time, so a wrong
-//!    clock loses nothing.
-//! 3. If the ledger is full, a grant that expires too early to be kept counts as revoked, so dropping an entry never
-//!    revives a token.
+//! 2. A ledger keeps at most [`MAX_KEPT`] grants, and drops those with the earliest expiry time first. This rule does
+//!    not use the current time, so a wrong clock loses nothing.
+//! 3. In a full ledger, an unlisted grant that expires before all listed grants counts as revoked. Its entry may have
+//!    been dropped, and dropping a revocation must not make a token valid again.
 
 use std::collections::BTreeMap;
 use std::fmt;

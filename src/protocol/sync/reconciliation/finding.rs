@@ -1,10 +1,13 @@
-//! The initiator's search for the set difference: chooses the next request and decodes the answers.
+//! The initiator's side of set reconciliation: finds the records that differ, by choosing the next request and decoding
+//! the answers. A sketch is an invertible Bloom lookup table, which is sent as a sequence of cells. A partition is one
+//! of 256 parts of the record set.
 //!
-//! 1. For whole sets, the peer's cells are compared with a copy of this node's sketch, taken when the peer's first
-//!    cells arrived.
-//! 2. The sketch of a partition is computed on request and never extended. If it is too short, a new one is requested.
-//! 3. Each request leads only to finer requests about the same part of the set, and an item list only to its next page.
-//!    So the search terminates.
+//! 1. The search starts with the sketches of the whole sets. This node copies its own sketch when the peer's first
+//!    cells arrive, and compares all further cells with that copy, so concurrent writes do not disturb the decoding.
+//! 2. The sketch of a partition is computed on request and never extended. If it has too few cells to decode, a longer
+//!    sketch is requested from scratch.
+//! 3. Each request leads only to more detailed requests about the same part of the set. The most detailed request lists
+//!    the digests of all records, and leads only to the next page of that list. So the search terminates.
 
 use std::collections::{BTreeSet, VecDeque};
 

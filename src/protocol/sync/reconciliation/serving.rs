@@ -1,10 +1,18 @@
-//! The responder's side of set reconciliation, with its limit on concurrent peers.
+//! The responder's side of set reconciliation: answers the requests of peers that are searching for the records in
+//! which they differ from this node.
 //!
-//! 1. At most [`MAX_SERVED`] peers have a session, called a place. A peer releases its place when it finishes or starts
-//!    over. Another peer may take over a place that has been idle for [`IDLE_TIMEOUT`].
-//! 2. The sketch is copied when a place is assigned, so all cells of a session come from one point in time.
-//! 3. Half of the places are reserved for peers that have answered a call of this node (verified members).
-//! 4. One answer reads at most [`MAX_SCANNED`] items, so that the core never stalls.
+//! The search takes several calls, so this node keeps a session for each such peer (`PeerPlace` in the code). A session
+//! can hold a copy of this node's sketch, which is an invertible Bloom lookup table (IBLT) of 128 KiB. The number of
+//! sessions is therefore limited.
+//!
+//! 1. At most [`MAX_SERVED`] peers have a session at once. A session ends when its peer finishes or starts over. If all
+//!    sessions are in use, a new peer may replace a session that has been idle for [`IDLE_TIMEOUT`].
+//! 2. The sketch is copied when the session begins. All cells that the peer requests from that sketch therefore
+//!    describe the same point in time, even if records change between the requests.
+//! 3. Half of the sessions are reserved for verified members, which are the peers that have answered a call from this
+//!    node.
+//! 4. To compute one answer, this node reads at most [`MAX_SCANNED`] items (digests of records), so that the protocol
+//!    core never stalls.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
