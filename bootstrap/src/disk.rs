@@ -1,7 +1,8 @@
-//! The registry on disk: `DIR/registry.redb`.
+//! Stores the bootstrap node's registry of members in `DIR/registry.redb`, so that it can still introduce nodes after a
+//! restart.
 //!
-//! 1. A member is on disk before the bootstrap node responds to it. If the disk fails, the bootstrap node continues
-//!    from memory and reports that it is not ready.
+//! 1. A member's registration is on disk before the bootstrap node responds to that member. If the disk fails, the
+//!    bootstrap node continues from memory and reports that it is not ready.
 //! 2. The folder must belong to this cluster and have a format that this release supports. Any other folder is refused
 //!    and left untouched.
 

@@ -1,8 +1,11 @@
-//! A public invitation, which the bootstrap node of a closed network gives to anyone who requests it.
+//! A public invitation, which lets anyone join a closed network. The network's bootstrap node gives the invitation to
+//! anyone who requests it (`--open`).
 //!
-//! 1. Such a bootstrap node registers only nodes that present an admission to that network. Otherwise, other nodes
-//!    would discover each other here and form a second network that looks like the first.
-//! 2. It does not choose a node to create the message history, because the network's founder has already created one.
+//! 1. Such a bootstrap node registers only nodes that present an admission (a signed certificate chain) to that
+//!    network. Otherwise, nodes without an admission would discover each other here, and form a second network that
+//!    looks like the first.
+//! 2. Such a bootstrap node does not choose a node to create the message history (the consensus log), because the node
+//!    that created the closed network has already done so.
 
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::WallTime;

@@ -1,8 +1,8 @@
 //! The bootstrap node of Gossip CDN: the well-known process that remembers the network's members and introduces
 //! newcomers.
 //!
-//! Nodes need it only for initial peer discovery. Members that know each other keep working without it, and bring it up
-//! to date when it returns.
+//! Nodes need the bootstrap node only for initial peer discovery. Members that know each other keep working while it is
+//! down, and register again when it returns.
 //!
 //! | module | what |
 //! |---|---|

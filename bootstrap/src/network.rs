@@ -1,8 +1,12 @@
-//! The bootstrap node's view of the network: the registry, its persistence, and the change feed.
+//! The state that all requests to the bootstrap node share: the registry of members, its file on disk, and the feed of
+//! change events.
 //!
-//! 1. A member gets its response once its change is durable. One group commit covers all waiting members.
-//! 2. Rows are read from the registry at the time they are written, so an older row never replaces a newer one.
-//! 3. Introductions continue when the disk fails. The failure is logged once, and `/readyz` reports it.
+//! 1. A member that registers gets its response once its registration is durable. One group commit covers all waiting
+//!    members.
+//! 2. A commit reads each changed member from the registry in memory just before it writes. So an older state never
+//!    overwrites a newer state on disk.
+//! 3. If the disk fails, the bootstrap node keeps introducing nodes to each other. The failure is logged once, and
+//!    `/readyz` reports it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

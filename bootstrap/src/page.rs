@@ -1,10 +1,10 @@
-//! The web page that shows the network. The server renders a table that works without JavaScript. The scripts shared
-//! with the node's web UI then replace it with the live map.
+//! The web page that shows the network. The server renders a table of members that works without JavaScript. The
+//! scripts shared with the node's web UI then replace the table with a live map.
 //!
 //! 1. Everything that members report about themselves is escaped. Only addresses become links, and they are validated
 //!    as base URLs.
-//! 2. The page runs the embedded modules and nothing else ([`gossip_cdn_server::page`]).
-//! 3. The size of the page is bounded, however large the network is.
+//! 2. The browser runs only the scripts that are embedded in the binary ([`gossip_cdn_server::page`]).
+//! 3. The table shows at most `ROWS` members, so the size of the page is bounded however large the network is.
 
 use actix_web::HttpResponse;
 use gossip_cdn_schema::map::{Map, NodeView};

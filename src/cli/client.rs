@@ -2,9 +2,10 @@
 //!
 //! 1. Connecting and waiting for response headers have timeouts. A body has no overall deadline, but must not stall for
 //!    longer than [`IDLE`].
-//! 2. A truncated body looks like a complete one, so the reader compares its length and hash with those that the node
-//!    announced.
-//! 3. Redirects are not followed: nodes send them only for folders, and an upload could not be replayed.
+//! 2. A truncated body looks like a complete body to this client. So a caller that downloads a file compares its length
+//!    and hash with the values that the node announced.
+//! 3. Redirects are not followed. Nodes send them only for folders, and a streamed upload could not be sent a second
+//!    time.
 //! 4. The token is sent only to the node given by `--node`, never to another host.
 
 use std::path::Path;

@@ -1,11 +1,13 @@
-//! `get`: downloads.
+//! The `get` command: downloads blobs, verifies them, and resumes interrupted downloads.
 //!
-//! 1. A file gets its final name only once it matches the hash in the node's version list. Until then it is
-//!    `NAME.part`.
-//! 2. A part file is always a prefix of the blob, however many nodes sent it, so its length is the offset to resume at.
+//! 1. A download is written to `NAME.part` (the part file). It is renamed to `NAME` only when its content matches the
+//!    hash in the node's list of versions.
+//! 2. A part file is always a prefix of the blob, even if several nodes send ranges in parallel. So its length is the
+//!    offset at which to resume.
 //! 3. A failed download leaves the part file for the next attempt, and touches no other file. Only bytes that are known
 //!    to be wrong are removed.
-//! 4. If the file name comes from the uploader, the download never overwrites another file with that name.
+//! 4. With `-o DIR/`, the file name comes from whoever uploaded the blob. Such a download never overwrites a different
+//!    file with the same name. It adds the blob's id to the name instead.
 
 mod fetch;
 mod part;

@@ -1,10 +1,12 @@
-//! `put`: uploads.
+//! The `put` command: uploads files, folders or standard input, and prints a link for each new blob.
 //!
-//! 1. Files are streamed: an upload in progress uses a megabyte of memory, and at most [`AT_ONCE`] run concurrently.
-//! 2. Links are printed in the order in which the files were given, each as soon as all earlier ones are done.
-//! 3. The bytes are hashed while they are sent, and the hash is compared with the node's.
-//! 4. A blob has a file name, but no folder. On a terminal and in JSON, the path is printed next to the link. In a
-//!    pipe, a line has only the link.
+//! 1. Files are streamed in chunks of one megabyte, so memory use does not depend on their size. At most [`AT_ONCE`]
+//!    uploads run concurrently.
+//! 2. Links are printed in the order in which the files were given. Each link is printed as soon as its own upload and
+//!    all earlier uploads are done.
+//! 3. The bytes are hashed while they are sent, and the result is compared with the hash that the node reports.
+//! 4. A blob stores only the last component of its file's path. So that the user can tell files apart, the whole path
+//!    is printed next to the link on a terminal and in JSON. In a pipe, each line has only the link.
 //!
 //! With `--to`, files go into a bucket and keep their folders: see [`folder`].
 

@@ -1,10 +1,12 @@
 //! Obtains and renews the node's TLS certificate for clients, using ACME (RFC 8555) with the TLS-ALPN-01 challenge (RFC
 //! 8737) on the node's own port.
 //!
-//! 1. The node never blocks on the certificate authority. Plain HTTP clients and other nodes need no certificate.
+//! 1. The node starts and runs without waiting for the certificate authority. Plain HTTP clients and other nodes need
+//!    no certificate.
 //! 2. The certificate and the account key are stored in the data folder, so a restart does not contact the authority.
-//! 3. A certificate is renewed after two thirds of its lifetime. It stays in use until there is a new one.
-//! 4. Each failure logs one line, and retries back off.
+//! 3. A certificate is renewed after two thirds of its lifetime. The old certificate stays in use until the new one has
+//!    been issued.
+//! 4. Each failure logs one line. The pause between attempts grows from `FIRST_PAUSE` to `LONGEST_PAUSE`.
 
 mod calls;
 mod issued;

@@ -1,11 +1,12 @@
 //! Startup and shutdown: wires a node together, and stops its components in the right order.
 //!
-//! Besides the HTTP workers, a node starts three threads: the store's writer, the driver of the core, and the transfer
-//! worker, which transfers payloads. The writer and the log each start one more.
+//! Besides the HTTP workers, a node starts three threads: the store's writer, the driver (the event loop of the
+//! protocol core), and the transfer worker, which fetches payloads from peers. The writer starts another thread for
+//! each checkpoint, and the log has a thread of its own.
 //!
-//! A graceful shutdown has these steps: event streams are closed; clients stop waiting for other nodes; the server
-//! stops accepting connections; requests in flight finish; commits in flight finish; the core tells other nodes that it
-//! is leaving; the store is closed.
+//! A graceful shutdown has these steps, in order. Event streams are closed. Requests that are waiting for other nodes,
+//! for example for more copies, get their response. The server stops accepting connections. Requests in flight finish,
+//! and then commits in flight. The core tells other nodes that this node is leaving. Finally, the store is closed.
 
 pub mod acme;
 pub mod config;

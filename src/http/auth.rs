@@ -1,12 +1,13 @@
-//! Connects the routes to [`gossip_cdn_service::auth`]: parses credentials and resources, and asks for authorization.
+//! Connects the HTTP routes to [`gossip_cdn_service::auth`]: parses the credential and the resource of a request, and
+//! asks the service whether to allow it.
 //!
 //! 1. [`admit`] runs before every route. It authenticates the client, and authorizes every read, except on the routes
 //!    listed in [`OPEN`]. So a new route for reading is protected by default.
-//! 2. A route that changes something extracts [`MayWrite`], [`MayDelete`] or [`MayAdmin`] first, so that the request is
-//!    authorized before any of its body is read.
-//! 3. Only the principal and the parsed path are passed from [`admit`] to the route. Each right is decided by
-//!    [`Service::authorize`].
-//! 4. Members of the network may read `/status`.
+//! 2. A route that changes something takes [`MayWrite`], [`MayDelete`] or [`MayAdmin`] as its first argument. These
+//!    extractors check the right, so the request is authorized before any of its body is read.
+//! 3. [`admit`] passes no permissions on to the route, only the client's identity (the principal) and the parsed path.
+//!    Each right is decided by [`Service::authorize`].
+//! 4. Other nodes of the network may read `/status` without a token. They authenticate with their node key.
 
 mod exposure;
 mod watched;

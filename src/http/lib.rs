@@ -1,6 +1,7 @@
 //! The native HTTP API of a node, for browsers, curl and the command line.
 //!
-//! 1. The rules are in [`gossip_cdn_service`]. This crate translates between them and HTTP.
+//! 1. The rules that are common to all APIs are in [`gossip_cdn_service`]. This crate translates HTTP requests into
+//!    calls of that service, and the results into responses.
 //! 2. Only `errors` maps errors to statuses, and only `auth` reads credentials.
 //! 3. `/openapi.json` is generated from the registered routes ([`configure`]), so the two always match.
 //!

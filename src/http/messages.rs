@@ -1,8 +1,11 @@
-//! The routes of the message history: send a message, and list delivered or pending ones.
+//! The routes of the message history (the replicated message log): send a message, and list delivered or pending
+//! messages.
 //!
-//! A cursor is `<index>.<node id>`: a position in this node's delivery order. It is not valid at other nodes.
+//! Lists are paginated with a cursor, `<index>.<node id>`, which is a position in this node's delivery order. Nodes may
+//! deliver causal messages in different orders, so a cursor is not valid at other nodes.
 //!
-//! Clients never see the internal messages that carry conditional writes, because those name keys that may be private.
+//! Conditional writes travel through the same log as internal messages. Clients never see these messages, because they
+//! contain object keys that may be private.
 
 pub(crate) mod stream;
 

@@ -1,8 +1,9 @@
-//! The web UI. Without scripts it shows the status, an upload form, the newest blobs, the buckets and the members. The
-//! scripts in `web/` replace that with a live view.
+//! The web UI of a node. The server renders a page that works without JavaScript: it shows the status, an upload form,
+//! the newest blobs, the buckets and the members. The scripts in `web/` replace that page with a live view.
 //!
 //! 1. File names and media types are untrusted input, so all text is escaped by [`Text`].
-//! 2. The page runs only the embedded scripts ([`gossip_cdn_server::page`]), which total less than 150 KB.
+//! 2. The browser runs only the scripts that are embedded in the binary ([`gossip_cdn_server::page`]). They total less
+//!    than 150 KB.
 //! 3. A client without the read right gets a page that reveals nothing about the network.
 
 use std::fmt::Display;

@@ -1,8 +1,10 @@
 //! Serves a bucket as a static web site.
 //!
-//! 1. A path that names an object returns it. A path that names a folder without its final slash is redirected.
-//! 2. A folder returns its `index.html`, or else a list of its files. With `?zip` it returns an archive.
-//! 3. Any other path returns the bucket's `404.html`, or else an error.
+//! 1. A path that names an object returns that object. A path that names a folder but lacks the final slash is
+//!    redirected, for example from `/docs` to `/docs/`.
+//! 2. A folder returns its `index.html`, or a list of its files if it has no `index.html`. With `?zip`, a folder
+//!    returns a zip archive of its files.
+//! 3. Any other path gets status 404, with the bucket's `404.html` as the body if there is such an object.
 
 mod hosts;
 mod listing;

@@ -1,8 +1,9 @@
 //! Anti-entropy: how the records of all nodes converge (eventual consistency).
 //!
-//! A write creates a version in the node's [`records`], and [`rumors`] push it to other nodes within moments. Periodic
-//! exchanges detect whatever the rumors missed, and set [`reconciliation`] repairs it. A node that lacks most records
-//! copies a [`snapshot`] first.
+//! A record is the metadata of one blob. A write adds a version to the node's [`records`], and [`rumors`] (push gossip)
+//! carry it to other nodes within moments. Every second, each node also compares a hash of its records with a random
+//! peer. This detects whatever the rumors missed, and set [`reconciliation`] repairs the difference. A node that lacks
+//! most records copies a [`snapshot`] first.
 
 pub(crate) mod merge;
 pub mod reconciliation;

@@ -2,18 +2,18 @@
 //!
 //! 1. One task runs the core, on its own thread; the rest of the node calls it through [`Handle`]. The same task polls
 //!    the futures of the core's outputs.
-//! 2. Persists (the core's disk writes) go to the store's writer in the order in which the core requests them
-//!    (`persists`).
-//! 3. An ordered message may be acknowledged before it is durable on this node, if other nodes have it
-//!    ([`Standing::Ordered`]). A read of the history waits for all earlier disk writes ([`Handle::history`]), so it
-//!    sees everything that was acknowledged.
-//! 4. When the node has to change its key, a new core replaces the old one as soon as the new key is on disk. Calls
-//!    that arrive in the meantime wait for the new core.
-//! 5. When the store fails, the driver reopens it and builds a new core from it. Pending calls get an error, and
-//!    persists that the old core had queued are dropped. The new core does not publish an upload whose bytes were
-//!    stored before the failure.
+//! 2. The core's disk writes (values of the type `Persist`) go to the store's writer in the order in which the core
+//!    requests them. See the module `persists`.
+//! 3. A client may be told the position of its ordered message before the delivery of that message is durable on this
+//!    node ([`Standing::Ordered`]). The client must still be able to read its own message. So a read of the message
+//!    history first waits for all earlier disk writes ([`Handle::history`]).
+//! 4. When the node has to change its key, because another node uses the same key, a new core replaces the old core as
+//!    soon as the new key is on disk. Calls that arrive in the meantime wait for the new core.
+//! 5. When the store fails, the driver reopens the store and builds a new core from it. Pending calls get an error, and
+//!    the disk writes that the old core had queued are dropped. The new core refuses to publish an upload whose bytes
+//!    were stored before the failure, because these bytes may have been lost.
 //! 6. Payload transfers run on another thread ([`crate::peers::Transfers`]), so that bulk data never delays the
-//!    response to a probe.
+//!    response to a probe of the failure detector.
 //!
 //! [`Standing::Ordered`]: gossip_cdn_protocol::io::Standing::Ordered
 

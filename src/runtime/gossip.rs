@@ -3,13 +3,13 @@
 //! A caller authenticates with its node key over mutual TLS ([`tls`]), and can act only as that node. In a closed
 //! network the core accepts only members and invited nodes; in an open network any node can join and write.
 //!
-//! 1. Nothing is read from a caller that is not a node.
+//! 1. The request body is not read unless the caller has authenticated with a node key.
 //! 2. A message that is malformed, or is for another cluster or protocol version, changes nothing. It is counted
 //!    against its sender.
-//! 3. Limits on bodies are applied before they are read: see `bodies`.
-//! 4. Payload bytes go from the store to the network without passing through the core. The blocking pool reads them, at
-//!    most a few chunks ahead of the receiver. A receiver that falls below the minimum rate ([`Pace`]) is cut off,
-//!    which frees its thread and its concurrency permit.
+//! 3. The memory for request bodies is limited while they arrive, before they are parsed: see `bodies`.
+//! 4. Payload bytes go from the store to the network without passing through the protocol core. A thread of the
+//!    blocking pool reads them, at most `PIECES` chunks ahead of the receiver. A receiver that falls below the minimum
+//!    rate ([`Pace`]) is disconnected, which frees the thread and the buffers for other transfers.
 
 mod bodies;
 mod errors;

@@ -1,11 +1,12 @@
 //! Outgoing calls to other nodes: protocol messages, payload transfers, and heartbeats on the local network ([`lan`]).
 //!
-//! 1. Payload transfers have their own thread, so that bulk data never delays the response to a probe.
+//! 1. Payload transfers have their own thread, so that bulk data never delays the response to a probe of the failure
+//!    detector.
 //! 2. Every wait has a timeout: for the connection, for the response, and for each chunk of a body.
 //! 3. Nothing from a peer is trusted: bodies are limited in size, the core validates JSON, and payload bytes are
 //!    verified against their hash.
-//! 4. Only a response from the node itself shows that it is alive. A response from another server at its address, or
-//!    from a proxy in front of it, does not.
+//! 4. Only a response from the node itself shows that the node is alive. A response from another server at the node's
+//!    address, or from a proxy in front of the node, does not.
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called over plain HTTP.
 
 mod connector;

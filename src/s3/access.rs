@@ -1,9 +1,10 @@
-//! Maps each S3 operation to the rights that it needs. [`gossip_cdn_service::auth`] decides who has them.
+//! Maps each S3 operation to the rights that it needs. [`gossip_cdn_service::auth`] decides which clients have these
+//! rights.
 //!
 //! 1. Everybody may read and list the objects of a public bucket.
-//! 2. A third-party web page cannot sign a request, because it lacks the secret key. So signed requests may use any
-//!    host name and come from any origin. All others must pass the checks against DNS rebinding and cross-site request
-//!    forgery.
+//! 2. A third-party web page cannot sign a request, because it lacks the secret key. So a request that is signed with a
+//!    secret key may use any host name and come from any origin. Unsigned requests, and requests signed with the
+//!    publicly known default key pair, must pass the checks against DNS rebinding and cross-site request forgery.
 
 use actix_web::http::Method;
 use gossip_cdn_protocol::model::grant::Right;

@@ -3,7 +3,8 @@
 //! The crate `s3s` parses requests, checks their signatures (SigV4 and SigV2, including presigned URLs) and writes XML.
 //! This crate translates its calls to those of [`gossip_cdn_service`].
 //!
-//! 1. A request is for this API if it looks like an S3 request, whatever its path: see [`is_s3`].
+//! 1. The S3 API and the native HTTP API share the same paths. A request goes to this API if it looks like an S3
+//!    request, whatever its path: see [`is_s3`].
 //! 2. The response status is sent only after the operation has finished. In contrast, Amazon S3 may send 200 and then
 //!    an error, which some clients overlook.
 //! 3. An unsupported operation gets 501, and so does an unsupported option such as encryption.

@@ -1,4 +1,7 @@
-//! The URL paths of keys.
+//! The URL paths under which the native HTTP API serves the objects in buckets.
+//!
+//! Each owner (a party that runs nodes in a closed network) has its own namespace of buckets. An open network has a
+//! single namespace.
 //!
 //! | path | bucket |
 //! |---|---|

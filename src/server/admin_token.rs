@@ -4,9 +4,11 @@
 //! Read access to the data folder is used as proof instead. Tor and Bitcoin Core call this cookie authentication.
 //!
 //! 1. Only the user that runs the node can read the file.
-//! 2. The token contains the address on which its node listens, and the command line sends it only there. Another
-//!    server therefore cannot obtain it by claiming the file as its own.
-//! 3. The node generates a new token at each start, so a process that takes over a stopped node's port gains nothing.
+//! 2. The token contains the address on which its node listens, and the command line sends the token only to that
+//!    address. The command line asks the server where the token file is. Without this rule, a malicious server could
+//!    obtain a real node's token by naming that node's file.
+//! 3. The node generates a new token at each start. So a process that takes over a stopped node's port, and receives
+//!    the old token, cannot use it later.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

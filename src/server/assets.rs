@@ -1,8 +1,11 @@
-//! The static files of the web UI. They are embedded in the binary, so there is nothing to install.
+//! Serves the static files of the web UI (scripts, style sheet and icon) under `/-/assets/`. They are embedded in the
+//! binary, so there is nothing to install.
 //!
-//! 1. A file's entity tag is derived from its content, and browsers revalidate it on each use, so a new binary never
-//!    runs with stale files.
-//! 2. Only embedded files are served under `/-/assets/`. A page runs only those that it lists ([`crate::page`]).
+//! 1. A file's entity tag is derived from its content, and browsers must revalidate the file on each use. So after the
+//!    binary is upgraded, browsers do not keep using the old scripts.
+//! 2. Only embedded files are served under `/-/assets/`, never uploaded files. Each HTML page of the UI lists the
+//!    embedded scripts that it needs, and its Content Security Policy forbids the browser to run any other script
+//!    ([`crate::page`]).
 
 #![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
 

@@ -1,12 +1,14 @@
-//! Server-sent events (WHATWG HTML, section 9.2): streams events to subscribers, called readers here.
+//! Server-sent events (WHATWG HTML, section 9.2): streams events to subscribed clients, called readers here, without
+//! letting a slow reader block the server or use unbounded memory.
 //!
-//! 1. An event is produced only when the reader has consumed the previous one (backpressure), so a slow reader's events
-//!    are buffered only in its [`Source`].
-//! 2. A [`Feed`] never blocks on a reader. It keeps the last [`AHEAD`] changes in one buffer for all readers. A reader
-//!    that falls further behind is dropped, and its last event gives the reason.
-//! 3. A keep-alive is sent at least every [`QUIET`], so that dead connections are detected.
-//! 4. A reader that consumes nothing for [`SLOW`] is also dropped. After the data already in flight, it receives the
-//!    reason and the position to resume from, and the stream is closed.
+//! 1. The next event is produced only when the reader has consumed the previous event (backpressure). Events that a
+//!    slow reader has not consumed yet stay in its [`Source`], and are not buffered a second time.
+//! 2. A [`Feed`] broadcasts changes to many readers and never blocks on any of them. It keeps the last [`AHEAD`]
+//!    changes in one buffer for all readers. A reader that falls further behind is disconnected, after a last event
+//!    that gives the reason.
+//! 3. A keep-alive comment is sent when a stream has been silent for [`QUIET`], so that dead connections are detected.
+//! 4. A reader that consumes nothing for [`SLOW`] is also disconnected. After the data already in flight, it receives
+//!    an event with the reason and the position to resume from, and the stream is closed.
 //! 5. Streams are closed before their server stops ([`Streams::end`]), so shutdown never waits for a reader.
 
 use std::fmt;

@@ -2,15 +2,17 @@
 //!
 //! A malicious page can make a browser send requests to `127.0.0.1`. Two guards prevent this:
 //!
-//! 1. [`Hosts`], against DNS rebinding: if an attacker's domain resolves to our address, the `Host` header contains
-//!    that domain, which is not one of ours.
-//! 2. [`Origins`], against cross-site request forgery (CSRF): a form or a text body needs no CORS preflight, but
-//!    carries its page's `Origin`.
+//! 1. [`Hosts`] prevents DNS rebinding. If an attacker makes their domain resolve to this server's address, the `Host`
+//!    header still contains the attacker's domain, which is not an allowed host name.
+//! 2. [`Origins`] prevents cross-site request forgery (CSRF). A browser sends a form or a text body to another site
+//!    without a CORS preflight. However, the request's `Origin` header names the page that sent it, so a write from a
+//!    foreign page can be refused.
 //!
-//! Other clients are not affected: they send the address they were given, and no origin.
+//! Clients other than browsers are not affected: they send the address that they were given as `Host`, and no `Origin`.
 //!
-//! Behind a proxy, `Host` may be any name. For a page loaded over TLS, the browser also sends `Sec-Fetch-Site` (W3C
-//! Fetch Metadata). That header is correct behind a proxy too, and no page can set it.
+//! A proxy may rewrite `Host`, so that it no longer matches the `Origin` of this server's own page. For a page loaded
+//! over TLS, the browser also sends `Sec-Fetch-Site` (W3C Fetch Metadata), and a write is allowed if that header says
+//! `same-origin`. The header is correct behind a proxy too, and no page can set it.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;

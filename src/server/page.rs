@@ -1,9 +1,9 @@
 //! What the web pages of node and bootstrap node share: the HTML layout and the Content Security Policy.
 //!
 //! 1. Untrusted text enters a page only through [`Text`], which escapes it.
-//! 2. `policy` allows only the scripts and styles that the page marks with its random nonce. It forbids all others:
-//!    inline scripts, scripts from a blob, and scripts built from strings (Trusted Types). It lists no host, so the
-//!    page works behind any proxy.
+//! 2. The Content Security Policy (`policy`) allows only the scripts and styles whose tags carry the random nonce of
+//!    this response. It forbids all other scripts, including injected inline scripts, uploaded files, and scripts built
+//!    from strings (Trusted Types). The policy lists no host name, so the page works behind any proxy.
 
 use std::fmt::{self, Write as _};
 

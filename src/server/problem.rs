@@ -1,12 +1,13 @@
-//! Errors as `application/problem+json` (RFC 9457).
+//! Formats errors as problem documents (`application/problem+json`, RFC 9457), called problems here.
 //!
 //! 1. Every response with status 400 or above is a problem document, unless a handler wrote its own body.
 //!    [`crate::request::observe`] converts the framework's own errors.
-//! 2. A problem has a public message for the client and a private one for the log, which never leaves the process.
+//! 2. A problem has a public message for the client, and may have a private message for the log. The private message is
+//!    never sent to the client.
 //! 3. A problem is logged once, by [`crate::request::observe`].
 //!
-//! Only the errors that actix-http sends before it has a request (the headers are malformed or arrive too slowly) have
-//! an empty body.
+//! Only the errors that actix-http sends before it has parsed a request have an empty body. This happens when the
+//! headers are malformed or arrive too slowly.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,11 +1,12 @@
 //! Middleware for every request: the request id, the access log, and problem documents for errors.
 //!
-//! 1. A request has one id: the client's `X-Request-Id` if it is valid, otherwise a generated one. It appears in the
-//!    log, in the response header and in every problem.
+//! 1. A request has one id: the client's `X-Request-Id` if that is valid, and otherwise a generated id. The id appears
+//!    in the log, in the response header and in the body of an error response.
 //! 2. Peer routes (`/gossip/`) have no request id, to keep their messages small.
-//! 3. Each request logs one line: at `info`, or at `debug` for peer routes (including `/join`) and health probes, which
-//!    are called every few seconds.
-//! 4. If a browser navigation fails, the error is an HTML page. Other clients get JSON. Neither is cacheable.
+//! 3. Each request logs one line, normally at the level `info`. Peer routes (including `/join`), health probes and
+//!    `/metrics` are called every few seconds, so they log at `debug`.
+//! 4. If a `GET` request that accepts `text/html` fails, as when a user opens a link, the error is an HTML page. Other
+//!    requests get JSON. No error response is cacheable.
 //! 5. Query strings and headers are not logged, because they may contain secrets.
 
 use std::sync::LazyLock;

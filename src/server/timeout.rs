@@ -1,10 +1,13 @@
 //! Timeouts for slow clients: an idle timeout combined with a minimum data rate.
 //!
-//! 1. A client starts with a budget of [`ClientTimeout::idle`]. Time spent waiting for the client is deducted from the
-//!    budget, and each byte that arrives adds the time that one byte takes at [`ClientTimeout::rate`]. So a silent
-//!    client times out after `idle`, and a slow one when it has fallen `idle` behind the rate. A client that sustains
-//!    the rate never times out.
+//! 1. A client starts with a time budget of [`ClientTimeout::idle`], which is also the maximum. Time spent waiting for
+//!    the client is deducted from the budget. Each byte that arrives adds the time that one byte takes at
+//!    [`ClientTimeout::rate`]. The client times out when the budget is used up.
 //! 2. Only waiting for the client counts. A slow disk at this node does not use up the budget.
+//!
+//! For example, with the defaults of 30 seconds and 240 bytes per second, a silent client times out after 30 seconds. A
+//! client that sends 120 bytes per second times out after 60 seconds. A client that sustains 240 bytes per second never
+//! times out.
 //!
 //! Kestrel's `MinRequestBodyDataRate` and the `MinRate` of Apache's mod_reqtimeout do the same. actix-web has no
 //! timeout for bodies: without this limit, a client that sends a byte now and then (Slowloris) holds a connection and

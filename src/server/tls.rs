@@ -2,7 +2,7 @@
 //!
 //! 1. Both sides present a raw Ed25519 public key instead of a certificate (RFC 7250), and prove that they hold the
 //!    private key. A node's id is derived from its key, so each side knows which node the other is.
-//! 2. Session resumption is disabled, because it would skip that proof.
+//! 2. Session resumption is disabled, because a resumed session would skip the proof of the private key.
 //! 3. The node's own key is read for each connection, because it can be rotated.
 
 use std::fmt;

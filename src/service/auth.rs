@@ -3,19 +3,27 @@
 //! An API turns a request into a [`Principal`] ([`Service::authenticate`]), and asks [`Service::authorize`] whether
 //! that principal has a [`Right`] on a [`Resource`]. The rules for other nodes are in `gossip_cdn_runtime::gossip`.
 //!
+//! An open network admits any node. A closed network admits only invited nodes, each of which belongs to an owner. A
+//! grant is the set of rights of an issued token or S3 key pair. There are no bucket policies and no per-user access
+//! control lists: a bucket is either public or private, and the rights of a grant apply to all buckets of its owner.
+//!
 //! 1. In an open network everybody may read. Everybody has all other rights too, unless the node is configured with a
 //!    write token or an S3 key pair.
-//! 2. In a closed network, knowing the GUID of a blob is enough to read it. A private node requires a shared link
-//!    instead. Every other operation in a closed network requires the corresponding right.
-//! 3. The admin token and the write token have all rights. The node's own key pair has all but the admin right. An
-//!    issued token or key pair has the rights of its grant.
-//! 4. If the node has no write token, key pair or public URL, a local client may read, write and delete without a
-//!    credential. The admin right always needs a credential in a closed network.
-//! 5. A node that holds its owner's key accepts the admin right only in tokens that it signed itself. Otherwise every
-//!    other node of that owner could issue itself a token and fetch the key.
-//! 6. Everybody may read a public bucket. The private buckets of other owners look as if they did not exist.
-//! 7. Anybody can compute an object's GUID from its bucket and key, so access by that GUID requires the same
-//!    permissions as access to the bucket. A tombstone names no bucket, so it counts as private, like an unknown GUID.
+//! 2. In a closed network, knowing the GUID of a blob is enough to read it. A node started with `--private` requires
+//!    the read right or a shared link (a signed URL that expires) instead. Every other operation in a closed network
+//!    requires the corresponding right, unless the node is started with `--open-clients`.
+//! 3. The admin token and the write token have all rights. The S3 key pair in the node's configuration has all rights
+//!    except the admin right. An issued token or key pair has the rights of its grant.
+//! 4. If the node has no write token, key pair or public URL, a client on the same machine may read, write and delete
+//!    without a credential. The admin right always needs a credential in a closed network.
+//! 5. A node that holds its owner's private key, which can invite and expel nodes, accepts the admin right only in
+//!    tokens that this node signed itself. Otherwise any other node of that owner could issue itself an admin token and
+//!    download the key.
+//! 6. Everybody may read a public bucket, except that a `--private` node requires the read right for the public buckets
+//!    of other owners. The private buckets of other owners look as if they did not exist.
+//! 7. Anybody can compute an object's GUID from its bucket and key, so knowing that GUID proves nothing. Access by the
+//!    GUID therefore requires the same permissions as access to the bucket. The tombstone of a deleted object does not
+//!    name its bucket, so a deleted object is treated as private, and so is an unknown object.
 
 mod access_keys;
 mod credentials;

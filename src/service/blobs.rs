@@ -1,7 +1,8 @@
 //! The blob operations that all APIs share: upload, restore, delete and open.
 //!
-//! Payload bytes go directly between the API and the store. The core handles writes and fetches. Records are read and
-//! listed from the store itself.
+//! Payload bytes go directly between the API and the store. The protocol core is involved only to create a new version,
+//! or to fetch a missing payload from a peer. Records (the metadata of blobs) are read and listed directly from the
+//! store.
 //!
 //! | file | contents |
 //! |---|---|

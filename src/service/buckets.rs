@@ -1,11 +1,16 @@
 //! The bucket operations that all APIs share. An object is a blob, so its bytes go through [`crate::blobs`].
 //!
+//! A bucket's settings are stored as an ordinary object with the empty key. Creating and removing buckets needs no
+//! consensus, so these operations can race:
+//!
 //! 1. A bucket exists while it has settings or an object. So if one node removes a bucket while another accepts an
 //!    upload into it, the bucket remains, and is private.
-//! 2. If two nodes create the same bucket concurrently, the result is one bucket: its settings have one GUID.
-//! 3. A new node may create a bucket before it learns that the bucket exists. That does not reset the settings.
-//! 4. The write of an object succeeds only when it is durable on a second node, provided that another live node can
-//!    store it.
+//! 2. If two nodes create the same bucket concurrently, the result is one bucket, because both nodes write the same
+//!    settings object.
+//! 3. A new node may create a bucket before it learns that the bucket already exists. That does not reset the bucket's
+//!    settings: among concurrent versions of the settings, a changed version takes precedence over the defaults.
+//! 4. An object written through this module, as S3 uploads are, is acknowledged only when it is durable on a second
+//!    node, provided that another live node can store it.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! Detects the media type (`Content-Type`, MIME type) of an upload.
 //!
 //! 1. A type that the client declares takes precedence. Otherwise the type is derived from the file name's extension.
-//! 2. If the extension does not determine the type and the content is entirely text, the type is `text/plain`. So
-//!    source code is shown in a browser, whatever its language. No other type is detected from the content.
+//! 2. If the extension is missing, unknown or ambiguous (`.ts` can be TypeScript or video), and the content is entirely
+//!    UTF-8 text, the type is `text/plain`. So a browser displays source code, whatever its language. No other type is
+//!    detected from the content.
 //! 3. The media type of UTF-8 text includes the charset, because browsers assume another encoding for text without a
 //!    charset.
 

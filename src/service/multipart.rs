@@ -1,10 +1,12 @@
-//! Multipart uploads: their ids, limits and completion. The store of the node where an upload began keeps its parts.
+//! Multipart uploads: their ids, limits and completion. The parts of an upload are stored only on the node where the
+//! upload began, and the upload's id names that node.
 //!
 //! 1. The parts are removed only after the object is durable. After a crash the client can complete the upload again.
-//! 2. A completion continues if the client disconnects. A repeated request waits for it.
-//! 3. Completion is idempotent: the object records the id of its upload, so a retry succeeds as long as that object is
+//! 2. A completion continues if the client disconnects. If the client repeats the request, the second request waits for
+//!    the running completion.
+//! 3. Completion is idempotent. The object records the id of its upload, so a retry succeeds as long as that object is
 //!    the current version of its key. The retry still waits for a second node to store a copy, because the first
-//!    request may have ended before that happened.
+//!    request may have ended before the copy was made.
 //!
 //! An upload that receives no part for a week is removed by [`crate::jobs`].
 

@@ -2,10 +2,12 @@
 //!
 //! The sources are tried in this order.
 //!
-//! 1. The disk or the remote tier of this node.
-//! 2. On a cache miss: a fetch into the cache, if the payload fits there and its first byte arrives quickly.
-//! 3. A relay from the nodes that placement names as its keepers. A relay stores nothing.
-//! 4. A fetch that searches the whole network, with a longer timeout.
+//! 1. This node's disk, or its remote tier (an external object store behind the disk).
+//! 2. On a cache miss: a fetch from a peer into this node's cache, if the payload fits in the cache and its first byte
+//!    arrives within `CACHE_TIMEOUT`.
+//! 3. A relay from the nodes on which replica placement is likely to have put the payload. A relay passes the bytes to
+//!    the client without storing them.
+//! 4. A fetch with a longer timeout, which also tries other members of the network.
 //! 5. A relay from any node that confirms a copy, if this node has no space or its remote tier is failing.
 
 use std::cell::Cell;

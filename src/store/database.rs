@@ -3,8 +3,9 @@
 //! After an I/O error, redb refuses every operation, including reads. So until the file is reopened, the store serves
 //! the last commit through a read-only [`Overlay`].
 //!
-//! 1. At most one database is open on the file. Opening a new one ends all access by the previous one.
-//! 2. Every I/O error on the file is reported to [`Health`], which marks the store as degraded.
+//! 1. At most one database handle is open on the file. Opening a new handle ends all access through the previous
+//!    handle.
+//! 2. Every I/O error on the file is reported to [`Health`], which marks the store as degraded (read-only).
 
 pub(super) mod health;
 pub(super) mod overlay;

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! 1. A folder of another cluster or another format version is refused before anything is written to it.
-//! 2. Files are published atomically: fsync of the file, rename, fsync of the directory ([`Folder::place`]).
+//! 2. Files get their final names atomically: fsync of the file, rename, fsync of the directory ([`Folder::place`]).
 //! 3. A new database is created in `tmp/` and renamed when it is complete, so a crash during the first start is
 //!    harmless.
 

@@ -1,10 +1,11 @@
-//! Stores the message history, including the Paxos state. A node may have belonged to several histories; they share the
-//! same tables. This module has the reads, [`changes`] has the writes, and [`rows`] has the encoding.
+//! Stores the message history (the replicated message log), including the Paxos state. A node can switch from one
+//! history to another, so the tables may hold several histories, each under its own id. This module has the reads,
+//! [`changes`] has the writes, and [`rows`] has the encoding.
 //!
 //! 1. A [`History`] is a snapshot: later commits do not change it.
-//! 2. The cost of startup depends on the number of undelivered messages and of senders, not on the length of the
-//!    history.
-//! 3. When the node switches to another history, the old one is kept unchanged under its id.
+//! 2. The cost of startup depends on the number of undelivered messages and the number of nodes that have sent
+//!    messages. It does not depend on the length of the history.
+//! 3. When the node switches to another history, the old history is kept unchanged under its id.
 
 mod changes;
 pub(super) mod rows;

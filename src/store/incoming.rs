@@ -3,9 +3,10 @@
 //! 1. Bytes are verified against the payload's Merkle tree in groups of 16 KiB. Only verified groups are written,
 //!    counted and shown to readers.
 //! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart ([`arrivals`]).
-//! 3. Several peers can send one payload in parallel: each transfer takes the next part that no other transfer has
-//!    ([`gossip_cdn_protocol::placement::parts`]).
-//! 4. When all parts have arrived, the first transfer to finish makes the payload durable, and the others wait for it.
+//! 3. Several peers can send one payload in parallel. There is one transfer for each peer, and each transfer takes the
+//!    next part that is not assigned to another transfer ([`gossip_cdn_protocol::placement::parts`]).
+//! 4. When all parts have arrived, the first transfer to finish makes the payload durable. The other transfers wait
+//!    until it has done so.
 
 pub(super) mod arrivals;
 pub(super) mod arriving;

@@ -5,15 +5,18 @@
 //! record   sequence number (8), length of the body (4), checksum (16), body, zero padding to the end of the block
 //! ```
 //!
-//! Integers are big-endian. The checksum is a keyed BLAKE3 hash of the sequence number and the body. The key is secret,
-//! so a client or peer cannot upload bytes that recovery would mistake for a record.
+//! Sizes are in bytes, and integers are big-endian. A record here is an entry of the journal, not the record of a blob.
+//! The checksum is a keyed BLAKE3 hash of the sequence number and the body. The key is secret, so a client or peer
+//! cannot upload bytes that recovery would mistake for a record.
 //!
 //! 1. A record is durable when its append returns. The file is preallocated with zeros, so an append changes no file
 //!    system metadata.
-//! 2. A record is overwritten only after its checkpoint is durable ([`Journal::restart`], [`Journal::release`]). Each
-//!    record starts a new block.
-//! 3. Recovery replays a prefix of the records that includes every acknowledged one. An invalid last record is treated
-//!    as a torn write and erased. An invalid record that is followed by a valid one is corruption, and recovery fails.
+//! 2. A record is overwritten only after a checkpoint has made its changes durable in the database
+//!    ([`Journal::restart`], [`Journal::release`]). Each record starts a new block of 4 KiB, so an append never
+//!    rewrites a block of an earlier record.
+//! 3. Recovery replays a prefix of the records that includes every acknowledged record. An invalid last record is
+//!    treated as a torn write and erased. An invalid record that is followed by a valid record is corruption, and
+//!    recovery fails.
 //! 4. The file has a fixed size. Appends go to one half while the other half is checkpointed. A record that is too
 //!    large for one half is refused, and the caller writes it directly to the database.
 

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! 1. A write is acknowledged only after its commit is durable. Writes commit in the order in which they were queued.
-//! 2. A record never becomes durable before the payload that the client uploaded with it.
+//! 2. The record (metadata) of an upload never becomes durable before the uploaded payload (content).
 //! 3. A payload file is synced, then renamed to its final name, and only then added to the database.
 //! 4. Readers see only committed state, and never wait for the writer.
 //! 5. After a disk error the store is degraded: it serves reads but refuses writes until [`Store::reopen`] succeeds.

@@ -1,5 +1,8 @@
 //! The index of the objects in buckets, and paginated listings by prefix and delimiter.
 //!
+//! A row of the index has this layout, with sizes in bytes. The owner is the party to whom the bucket belongs, and the
+//! stamp is the timestamp of the object's current version.
+//!
 //! ```text
 //! key    owner (4), bucket, a zero byte, key
 //! value  stamp (8), BLAKE3 (32), size, ETag or an empty string

@@ -3,11 +3,12 @@
 //! 1. Every start increases the node's incarnation number, and makes it durable before other nodes can see it.
 //! 2. The journal is replayed into the memtable before anything is read.
 //! 3. Leftovers of a crash are deleted: temporary files, payloads that no record refers to, and payload files that are
-//!    not in the database. Partial transfers of payloads that are still needed are kept.
+//!    not in the database. Partly transferred payloads are kept if the node still needs them.
 //! 4. Corrupt records are removed ([`super::tables::rows`]). If the database is corrupt elsewhere or lacks a table, the
-//!    store either refuses to open or still returns only what was written.
-//! 5. A degraded store is reopened by the same steps, which start a new generation. Payloads that running uploads have
-//!    pinned are kept.
+//!    store may refuse to open. If it does open, it returns only data that was really written.
+//! 5. After a disk error, the running node reopens the store by the same steps. This starts a new generation of the
+//!    store: requests that were queued before the error are never written. Payloads that running uploads have pinned
+//!    are not deleted.
 
 use std::fs::File;
 use std::io::ErrorKind;

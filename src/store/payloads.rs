@@ -1,12 +1,12 @@
 //! Reads payloads for clients, and encodes them for peers. Reads verify the content hash to detect bit rot.
 //!
-//! 1. The first time that bytes are read after startup, they are verified before they are sent ([`verified`]). Bytes
-//!    for peers are verified every time.
+//! 1. The first time that a client reads bytes after startup, they are verified before they are sent ([`verified`]).
+//!    Large payloads for peers are verified every time.
 //! 2. A copy that fails verification counts as missing from then on ([`damage`]). So does a copy whose file is missing,
 //!    has the wrong length, or gives an I/O error.
 //!
-//! Garbage collection does not interrupt a reader: the file is unlinked, and its space is freed when the last reader
-//! closes it.
+//! Garbage collection does not interrupt a reader. The file is only unlinked, and its space is freed when the last
+//! reader closes it.
 
 pub(super) mod damage;
 pub(super) mod hot;

@@ -5,11 +5,14 @@
 //!                                                        <──recall, after a client reads it──
 //! ```
 //!
-//! 1. A local file is evicted only after its upload has succeeded and a commit has recorded that.
-//! 2. Object names are never reused, so a delayed delete cannot remove a later copy of the same payload.
+//! 1. A local file is evicted only after its upload to the object store has succeeded and a commit has recorded the
+//!    success.
+//! 2. An object's name is the payload's hash plus a serial number. A payload that is deleted and stored again gets a
+//!    new name, so a delayed delete cannot remove the new copy.
 //! 3. Bytes from the remote tier are verified on every read. Merkle trees and small payloads stay on the local disk.
-//! 4. A marker object holds the id of the node that owns the prefix. The node uses the remote tier only while the
-//!    marker has its own id. An outage of the object store does not count as data loss.
+//! 4. Each node needs its own prefix in the object store. A marker object under the prefix holds the id of the node
+//!    that owns it, and a node uses the remote tier only while the marker has that node's id. An outage of the object
+//!    store does not count as data loss.
 //!
 //! The protocol core is unaware of the remote tier: it sees an offloaded payload as an ordinary local copy.
 //! `writer/commit/offloading.rs` updates the tables.

@@ -1,6 +1,7 @@
 //! Handles a full disk (ENOSPC) by keeping some space in reserve.
 //!
-//! The reserve lets deletes, acks and the database's own bookkeeping continue. When only the reserve is left:
+//! The reserve lets deletes, acknowledgements of copies and the database's own bookkeeping continue. When only the
+//! reserve is left:
 //!
 //! 1. Uploads and messages are refused with status 507. Downloads and deletes still work.
 //! 2. The node accepts no records from other nodes, except deletes of blobs that it already has.

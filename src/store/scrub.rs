@@ -1,10 +1,10 @@
 //! The scrub detects bit rot: it periodically reads every payload and verifies its hash, at a limited rate.
 //!
-//! 1. A scrub checks every payload that exists from its start to its end. After a restart of the node, it resumes from
-//!    its last saved position.
-//! 2. It reads at most [`Pace::rate`] bytes per second, in steps of 1 MiB on the blocking pool, to leave the disk to
-//!    clients.
-//! 3. It also resumes after a degraded store is reopened.
+//! 1. A pass of the scrub checks every payload that exists throughout the pass. After a restart of the node, the pass
+//!    resumes from its last saved position.
+//! 2. The scrub reads at most [`Pace::rate`] bytes per second, in steps of 1 MiB on the blocking pool, to leave most of
+//!    the disk's bandwidth to clients.
+//! 3. A pass also resumes when the store is reopened after a disk error.
 //! 4. A corrupt payload counts as missing and is fetched again from another node, just as when a reader finds it
 //!    ([`crate::payloads`]).
 

@@ -1,12 +1,13 @@
 //! Enforces the storage limit (`--space`). Replicas that the node must keep come first, and cached copies use the rest.
 //!
-//! 1. Uploads and transfers reserve (book) space before they write. Together, the replicas and the reservations never
-//!    exceed the limit.
-//! 2. Cached copies count as free space: the writer evicts them before booked bytes are written
+//! 1. Uploads and transfers reserve space (a `Booking`) before they write. Together, the replicas and the reservations
+//!    never exceed the limit.
+//! 2. Cached copies count as free space. The store's writer evicts them as needed before the reserved bytes are written
 //!    (`writer/commit/eviction.rs`).
-//! 3. The cache also leaves [`HEADROOM`] free on the disk, so that it never prevents records from being stored.
-//! 4. Local files of payloads that are in the [remote tier](crate::remote) are evicted too, after the cached copies.
-//!    They are not evicted while the remote tier's marker is missing or belongs to another node.
+//! 3. The cache also leaves [`HEADROOM`] bytes free on the disk, so that it never prevents records from being stored.
+//! 4. The local files of payloads that were offloaded to the [remote tier](crate::remote) are evicted too, after the
+//!    cached copies. They are not evicted if the remote tier no longer identifies this node as its owner, because the
+//!    local file may then be the only copy.
 
 use std::collections::BTreeMap;
 use std::io;

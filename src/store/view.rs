@@ -1,12 +1,12 @@
 //! Snapshot reads (MVCC). A [`View`] merges the database tables with the memtables, which hold the newer commits.
 //!
 //! 1. A view never changes, whatever is committed later.
-//! 2. A committed row is first in the active memtable, then in a frozen one during a checkpoint, and finally in the
-//!    tables. A view finds it at every stage.
+//! 2. A committed row is first in the active memtable. During a checkpoint, that memtable is frozen and copied into the
+//!    tables. Afterwards the row is only in the tables. A view finds the row at each of these stages.
 //! 3. Readers and commits never wait for each other.
 //!
-//! The size of the journal bounds the memtables. Drop a view promptly: the database cannot reuse pages that a view can
-//! still see.
+//! The size of the journal (the write-ahead log) bounds the size of the memtables. Drop a view promptly: the database
+//! cannot reuse pages that a view can still see.
 
 pub(super) mod memtable;
 

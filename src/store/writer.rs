@@ -2,8 +2,8 @@
 //! durable with one fsync ([`committer`]), and acknowledges them together.
 //!
 //! 1. Requests become durable in the order in which they were queued.
-//! 2. After a disk error, the current batch and all later requests fail with that error. Requests that were queued
-//!    before the store is reopened are never written.
+//! 2. After a disk error, the current batch and all later requests fail with that error until the store is reopened. A
+//!    request that was queued before the reopening is never written afterwards.
 
 pub(super) mod checkpoint;
 pub(super) mod commit;

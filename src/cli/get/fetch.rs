@@ -1,10 +1,9 @@
-//! Fetches bytes from one node, or from several at once.
+//! Fetches the bytes of a download from one node, or from several nodes in parallel (`--from`).
 //!
-//! 1. Bytes are passed to the writer of the part file in order and exactly once, regardless of interruptions and
-//!    retries.
-//! 2. After an interruption, the next attempt resumes at the byte where the last one stopped. A node is dropped after
-//!    [`ATTEMPTS`] consecutive attempts without progress.
-//! 3. With several nodes, a node that lacks the blob or has another version is dropped immediately. A node that failed
+//! 1. Bytes are passed to the output in order and exactly once, regardless of interruptions and retries.
+//! 2. After an interruption, the next attempt resumes at the byte where the previous attempt stopped. A node is no
+//!    longer used after [`ATTEMPTS`] consecutive attempts without progress.
+//! 3. A node that lacks the blob or has another version of it is dropped immediately. A node that failed in another way
 //!    is retried only when every other node has failed at least as many times.
 
 use std::cell::{Cell, RefCell};

@@ -1,4 +1,5 @@
-//! The part file of a download, and the pipe that writes and hashes its bytes.
+//! The part file (`NAME.part`) that holds an unfinished download, and the `Pipe` that writes and hashes the downloaded
+//! bytes.
 //!
 //! 1. A part file is locked, so only one download at a time writes it.
 //! 2. A part file that is longer than the blob cannot be resumed, so it is truncated to zero.

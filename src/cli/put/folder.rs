@@ -1,7 +1,9 @@
 //! `put --to`: uploads into a folder of a bucket.
 //!
-//! 1. A file's key is its path relative to the folder that the user gave.
-//! 2. A file is skipped if its key already has the same size and hash. Nothing is deleted.
+//! 1. A file's key is the target folder in the bucket, followed by the file's path relative to the local folder that
+//!    the user gave.
+//! 2. A file is skipped if the object under its key already has the same size and hash, unless `--copies` is given.
+//!    Nothing is deleted from the bucket.
 //! 3. The first error stops the command. Running it again uploads the remaining files.
 
 use std::collections::{BTreeMap, BTreeSet};

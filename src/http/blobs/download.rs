@@ -1,10 +1,12 @@
-//! Downloads of a blob's current version (the winner) or of a concurrent one, with conditional and range requests.
+//! Downloads of a blob, with conditional and range requests. By default the client gets the current version (the
+//! winner). With `?version=`, it can select a concurrent version instead.
 //!
 //! 1. Preconditions are evaluated before any byte of the payload is read.
 //! 2. `HEAD` equals `GET` without the body, and reads no payload. Only `GET` supports ranges.
 //! 3. A client never receives wrong bytes. A failure before the first byte results in status 503, and a later failure
 //!    closes the connection.
-//! 4. One range gets a 206 response, and several get a 206 with a multipart body ([`Framing`]).
+//! 4. A request for one range gets a 206 response. A request for several ranges gets a 206 response with a
+//!    `multipart/byteranges` body ([`Framing`]).
 //! 5. The socket of a client that stops reading times out ([`crate::on_connect`]).
 //!
 //! [`gossip_cdn_service::read`] decides where the bytes come from.

@@ -1,8 +1,10 @@
 //! The upload routes, which create or replace blobs. [`gossip_cdn_service::blobs`] stores and publishes them.
 //!
-//! 1. An upload is published only when its whole body has arrived and matches the digest that the client sent. A form
-//!    publishes nothing until all of its files have arrived.
-//! 2. If a replacement specifies neither a file name nor a media type, it keeps those of the previous version.
+//! 1. An upload is published, which means that it becomes a version of a blob, only when its whole body has arrived and
+//!    matches any digest that the client sent. A form with several files publishes nothing until all of them have
+//!    arrived.
+//! 2. If an upload replaces a blob and specifies neither a file name nor a media type, the new version keeps the name
+//!    and type of the previous version.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! Streams the message history: one server-sent event for each message that this node delivers.
 //!
-//! 1. Nothing is skipped or repeated. An event's id is its cursor, and a reader that reconnects with `Last-Event-ID`
-//!    continues after it.
-//! 2. Messages are read from the store when the reader wants them, [`PAGE`] at a time. A reader that consumes nothing
-//!    for ten seconds is dropped: its last event gives the reason and the cursor to continue with
-//!    ([`gossip_cdn_server::events`]). If it does not read that event either, its connection times out like that of any
-//!    stalled client ([`crate::on_connect`]).
+//! 1. No message is skipped or repeated. An event's id is the message's cursor (its position in this node's delivery
+//!    order). A client that reconnects with `Last-Event-ID` continues after that position.
+//! 2. Messages are read from the store only as fast as the client consumes them, [`PAGE`] at a time. A client that
+//!    consumes nothing for ten seconds is disconnected. It first receives an event with the reason and the cursor from
+//!    which to continue ([`gossip_cdn_server::events`]). If the client does not read that event either, its connection
+//!    times out like that of any stalled client ([`crate::on_connect`]).
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,11 @@
 //! Streams a folder as an uncompressed zip archive.
 //!
-//! 1. Memory grows with the number of files, because the central directory repeats their names, but not with their
-//!    sizes.
+//! 1. Memory use grows with the number of files, because the central directory at the end of the archive repeats their
+//!    names. It does not grow with the size of the files.
 //! 2. If a payload cannot be read, the connection closes before the central directory. So no program mistakes a
 //!    truncated archive for a complete one.
-//! 3. Each file is one complete version. A file that is deleted before it is reached is left out.
+//! 3. The archive is not a snapshot of the folder. Each file is one complete version, namely the version that is
+//!    current when the file's turn comes. A file that has been deleted by then is left out.
 
 use std::cell::RefCell;
 use std::future::ready;

@@ -1,12 +1,13 @@
 //! Parses the precondition headers and entity tags (`ETag`) of the native API (RFC 9110 section 13).
 //!
-//! 1. An entity tag is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. Any other tag is valid, but matches nothing.
+//! 1. An entity tag of this API is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. A well-formed tag of any other form
+//!    is accepted, but matches nothing.
 //! 2. `If-Match` and `If-Range` use strong comparison, so a weak tag never matches. `If-None-Match` uses weak
 //!    comparison.
 //! 3. A write with malformed tags gets 400. For a read, malformed tags match nothing. A malformed date is ignored.
 //!
-//! A write with a precondition is a compare-and-swap that the voters decide by consensus, so no other conditional write
-//! at any node can come between the check and the write.
+//! A write with a precondition is a compare-and-swap that the nodes decide by consensus. So no other conditional write,
+//! at any node, can come between the check and the write.
 
 use std::time::SystemTime;
 

@@ -1,9 +1,10 @@
 //! `Content-Disposition`: file names, and whether a browser opens a payload or saves it (RFC 6266).
 //!
-//! 1. Only text files and the media types of [`INLINE`] open in the browser. Everything else is saved, including HTML,
-//!    SVG and XML. So scripts in untrusted uploads never run on this origin.
-//! 2. A link to a text file displays the text. Browsers would save tabular text, and text of a type that they do not
-//!    know, so such files are served to browsers as plain text.
+//! 1. By default, only text files and the media types in [`INLINE`] open in the browser. Everything else is saved as a
+//!    download, including HTML, SVG and XML. So scripts in untrusted uploads never run on the node's origin. Pages in
+//!    buckets are an exception: they open if they are sandboxed, or served under the bucket's own host name.
+//! 2. A link to a text file displays the text. Browsers would save types such as `text/csv`, and text types that they
+//!    do not know, so such files are served to browsers as `text/plain`.
 //! 3. File names are sanitized: they cannot cause path traversal, disguise their extension with Unicode bidirectional
 //!    controls, or break the header's syntax.
 

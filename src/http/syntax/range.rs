@@ -1,8 +1,8 @@
 //! Range requests: parses the byte ranges of the `Range` header (RFC 9110 section 14).
 //!
 //! 1. A header that cannot be parsed as byte ranges is ignored: the response is the whole payload.
-//! 2. Ranges that overlap or touch are merged, so that no byte is sent twice. If there are more than [`MAX_RANGES`],
-//!    the response is the whole payload.
+//! 2. Ranges that overlap or touch are merged, so that no byte is sent twice. If the header has more than
+//!    [`MAX_RANGES`] ranges, the response is the whole payload.
 //! 3. A number that is too large does not overflow: it is treated as the maximum value.
 
 use std::ops::Range;

@@ -5,11 +5,11 @@
 //! saw. The remedy is the same as with `--restored`: keep the blobs and generate a new key.
 //!
 //! 1. A node sends its timestamps and incarnation numbers only after they are durable, and its address is fixed while
-//!    the process runs. So each of the following proves that another node has used its key. (a) A record contains a
-//!    write by this node that its own store does not know. (b) A claim (a gossiped membership entry) gives this node a
-//!    higher incarnation than it has. (c) A claim gives this node another address, at its current incarnation or a
-//!    later one. (d) A peer has seen a message, ballot or vote from this node that is not on its disk. A crash, a
-//!    change of address or being falsely declared dead causes none of these.
+//!    the process runs. So each of the following is evidence that another node has used its key. (a) A record contains
+//!    a write by this node that its own store does not know. (b) A claim (a gossiped membership entry) gives this node
+//!    a higher incarnation than it has. (c) A claim gives this node another address, with an incarnation that it has
+//!    had since it last started. (d) A peer has seen a message, ballot or vote from this node that is not on its disk.
+//!    A crash, a change of address or being falsely declared dead causes none of these.
 //! 2. Claims with an incarnation from before the node last started are not evidence, because the node may have
 //!    restarted at another address.
 //! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most

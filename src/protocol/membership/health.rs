@@ -1,7 +1,9 @@
 //! Lifeguard's local health multiplier: an overloaded node waits longer before it suspects others.
 //!
-//! The score is a saturating counter that starts at zero (Lifeguard, section IV-A, "Local Health Aware Probe").
-//! Timeouts are multiplied by the score plus one.
+//! A slow node misses answers, and would wrongly suspect healthy members. So each node keeps a score of its own
+//! problems: a saturating counter from 0 (healthy) to 7 (Lifeguard, section IV-A, "Local Health Aware Probe"). The
+//! failure detector's timeouts are multiplied by the score plus one. In the table, helpers are the members that this
+//! node asked to probe indirectly.
 //!
 //! | event | change |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! The suspicion timeout: how long a suspect has to refute before it is declared dead. Each independent confirmation
-//! shortens it.
+//! The suspicion timeout: how long a member that is suspected of having failed has to refute the suspicion before it is
+//! declared dead. The timeout shrinks with each further node that suspects the member too (a confirmation).
 //!
 //! The formula is from Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
 //! Detection" (arXiv 1707.00788, section IV-B). C is the number of confirmations received, and K the number expected:
@@ -8,7 +8,9 @@
 //! SuspicionTimeout = max(Min, Max - (Max - Min) * log(C + 1) / log(K + 1))
 //! ```
 //!
-//! 1. Only a suspicion from a new node counts as a confirmation. A repeated one does not.
+//! Min is `SHORTEST_SUSPICION` (5 s), Max is `LONGEST_SUSPICION` (12 s), and K is at most `CONFIRMATIONS` (3).
+//!
+//! 1. Each node's suspicion counts only once, however often it is received.
 //! 2. If no other node could confirm, as in a network of two, the minimum timeout applies.
 
 use std::collections::BTreeSet;

@@ -11,8 +11,9 @@
 //!               the version
 //! ```
 //!
-//! The other 89 bits are random. They come first because people recognise GUIDs by their first digits. GUIDs of other
-//! UUID versions are **common**: every owner may write them.
+//! The other 89 bits are random. They come first because people recognise GUIDs by their first digits. The owner in a
+//! GUID determines whose nodes may write the blob. GUIDs of other UUID versions name no owner and are called
+//! **common**: every owner may write them.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,8 @@
 //! The sketch of a set: a rateless invertible Bloom lookup table (IBLT), from which two nodes compute their set
 //! difference at a cost proportional to that difference.
 //!
+//! A sketch is a sequence of cells (the paper's coded symbols). The items of the set are 16-byte digests of records.
+//!
 //! The construction is from Yang, Gilad, Alizadeh, "Practical Rateless Set Reconciliation" (SIGCOMM 2024). An item
 //! belongs to cell `i` with probability 1 / (1 + i/2) (section 4.2, alpha = 0.5), so it is in about 2 ln n of the first
 //! n cells. Cells are sums, so subtracting the cells of one set from those of another leaves only the items that
@@ -12,9 +14,10 @@
 //! removing an item updates about 16 of them.
 //!
 //! 1. A sketch depends only on the set, not on the order of insertions and removals.
-//! 2. If each side's cells come from one point in time, a complete result of [`Decoder`] is exactly the difference,
-//!    unless 64-bit checksums collide.
-//! 3. For any input, decoding yields at most as many items as there are cells, and uses memory proportional to them.
+//! 2. If each side's cells describe its set at one point in time, and [`Decoder`] reports that decoding is complete,
+//!    the result is exactly the difference, unless 64-bit checksums collide.
+//! 3. Even for malicious input, decoding yields at most as many items as there are cells, and uses memory proportional
+//!    to the number of cells.
 //! 4. Only integer arithmetic is used, so every platform maps an item to the same cells.
 //!
 //! An item's checksum and cells come from one BLAKE3 hash, keyed by the cluster name. The paper uses SipHash with a

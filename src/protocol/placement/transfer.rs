@@ -16,9 +16,9 @@
 //!    been served.
 //! 3. A want ends when its payload has arrived, or when no record references the payload any more. Until then the want
 //!    is retried with backoff. The backoff ends early when a holder that was down returns. The queue in memory holds
-//!    [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it [runs
-//!    low](Transfers::is_short). A full queue evicts a want that is in backoff, so unavailable payloads do not block
-//!    available ones.
+//!    [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it
+//!    [runs low](Transfers::is_short). A full queue evicts a want that is in backoff, so unavailable payloads do not
+//!    block available ones.
 //! 4. Payloads of up to `SMALL` bytes are batched into one call. If all likely holders of such a payload have been
 //!    tried, the payload may be added to a batch for a peer that is not known to hold it.
 //! 5. A payload for which a client waits goes to the front of the queue. If its known holders are busy, random other

@@ -19,9 +19,9 @@
 //!
 //! 1. A node initiates at most one reconciliation at a time, with at most [`MAX_CALLS_AT_ONCE`] calls in flight,
 //!    [`MAX_CALLS`] calls in total, and [`MAX_FOUND`] records found.
-//! 2. Each side's cells come from a single point in time: the peer keeps a numbered copy of its sketch, and this node
-//!    copies its own when the answer arrives. Contradictory decodings are counted, which exposes a node that breaks
-//!    this rule.
+//! 2. Each side's cells come from a single point in time. The peer keeps a copy of its sketch for the whole session,
+//!    and this node copies its own sketch when the first cells arrive. Cells from different times may contradict each
+//!    other when they are decoded. Such failures are counted, which exposes a node that breaks this rule.
 //! 3. A sketch only decides which records are exchanged. Records are merged, never replaced, so a wrong decoding costs
 //!    only a retry.
 //! 4. The last step, a plain list of digests, needs no decoding. So two nodes that stay connected converge.

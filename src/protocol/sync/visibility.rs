@@ -1,8 +1,8 @@
 //! Read-after-write consistency (proposal 0030). After a write, the node pushes the new record to the live members, and
 //! the client waits until they can serve it. This module tracks which clients are waiting for which members.
 //!
-//! 1. At most one call to a member is in flight. The next call carries the records of all clients that arrived
-//!    meanwhile.
+//! 1. At most one call to each member is in flight. The records of clients that arrive during that call are batched
+//!    into the next call.
 //! 2. A client waits for at most [`VISIBILITY_TIMEOUT`], and does not wait for a member whose call has failed.
 
 use std::collections::{BTreeMap, BTreeSet};

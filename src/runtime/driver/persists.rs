@@ -1,10 +1,10 @@
-//! Queues the core's persists (disk writes) for the store's writer, and reports their results.
+//! Queues the protocol core's disk writes for the store's writer thread, and reports their results to the core. Each
+//! write is a `Persist`: a set of changes that is committed atomically.
 //!
-//! 1. Persists go to the writer in the order in which the core requests them, and are reported as durable in that
-//!    order.
-//! 2. A disk write that no client waits for is deferred until an urgent one arrives, for at most [`COMPANY`]. The
-//!    delivery of one message therefore shares a disk write with the next message instead of delaying it. This batching
-//!    cuts the latency of a single client by a third.
+//! 1. Writes go to the writer in the order in which the core requests them, and are reported as durable in that order.
+//! 2. A write that nobody waits for is deferred until an urgent write arrives, for at most [`COMPANY`]. For example,
+//!    the write that records the delivery of one message shares an fsync with the client's next message, instead of
+//!    delaying that message. This batching cuts the latency of a single client by a third.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,9 +1,12 @@
-//! Bodies of peer messages: the memory budget for receiving them, and where they are parsed.
+//! Receives and parses the bodies of peer messages within a memory budget, so that peers cannot exhaust this node's
+//! memory.
 //!
-//! 1. A small body is always accepted, so heartbeats and queries keep working under any load.
-//! 2. The bytes of a body beyond [`SMALL`] count against the budget until the message is answered. The budget is
-//!    [`MOST`], and one address may use at most half of it. When it is exhausted, the sender is told to retry later.
-//! 3. A body that takes longer than [`BULK_CALL`] is abandoned, because its sender has timed out by then.
+//! 1. A body of up to [`SMALL`] bytes does not count against the budget, so probes and small queries keep working under
+//!    any load.
+//! 2. The further bytes of a larger body count against the budget until the message is answered. The budget is [`MOST`]
+//!    bytes, and one IP address may use at most half of it. When the budget is exhausted, the sender is told to retry
+//!    later.
+//! 3. A body that takes longer than [`BULK_CALL`] to arrive is abandoned, because its sender has timed out by then.
 //! 4. Large messages are parsed off the HTTP worker threads, [`READERS`] at a time, so that they do not block other
 //!    requests.
 

@@ -1,9 +1,10 @@
-//! Rate-limits peer TLS handshakes from unknown addresses. A node learns who is calling only at the end of a handshake,
-//! which costs twice as much as everything else in a refused call.
+//! Rate-limits peer TLS handshakes from unknown addresses in a closed network, to limit the CPU time that outsiders can
+//! consume. A node learns who is calling only at the end of a handshake. By then it has done two thirds of the work of
+//! refusing the call.
 //!
 //! 1. Each address may start [`MOST`] handshakes per [`SPAN`]. Further connections are closed after their TLS hello.
-//! 2. An address from which a member has called is exempt, so an attacker cannot lock out members behind the same NAT
-//!    or proxy.
+//! 2. An address from which a member of the network has called is exempt. Otherwise an attacker behind the same NAT or
+//!    proxy could use up the limit and lock the member out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

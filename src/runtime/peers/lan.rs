@@ -1,7 +1,8 @@
-//! The sockets for heartbeats on the local network. The core decides what heartbeats mean.
+//! The UDP sockets that send and receive heartbeats on the local network (`--lan`). The protocol core interprets the
+//! heartbeats.
 //!
-//! 1. The socket is bound to the multicast group or broadcast address, not only to the port, so it receives only
-//!    datagrams sent to that address.
+//! 1. The receiving socket is bound to the multicast group or broadcast address, not only to the port, so it receives
+//!    only datagrams sent to that address.
 //! 2. Several nodes on one machine share the address, and each receives every heartbeat.
 //! 3. Nothing leaves the network segment: multicast has a TTL of 1, and routers do not forward broadcasts.
 //! 4. Sending never blocks. A datagram that the operating system rejects is treated as packet loss. The error is logged

@@ -1,10 +1,11 @@
 //! Status reports of other nodes, fetched on demand when a client views the network.
 //!
-//! Reports are not gossiped, so an idle exchange stays small and nodes are polled only while someone is watching.
+//! A report is a summary of a node's `/status`. Reports are not gossiped. This keeps the gossip messages of an idle
+//! network small, and nodes are polled only while someone is watching.
 //!
-//! 1. However many clients are watching, at most one polling round starts per `PAUSE`. It polls at most `AT_ONCE`
+//! 1. However many clients are watching, at most one polling round starts per `PAUSE`. A round polls at most `AT_ONCE`
 //!    members, least recently polled first, and times out after `TIMEOUT`.
-//! 2. A report contains only numbers and short words, and comes from the member itself.
+//! 2. A report contains only numbers and short identifiers. It is accepted only from the member that it describes.
 //! 3. Reports of nodes that are no longer members are dropped.
 
 use std::collections::BTreeMap;

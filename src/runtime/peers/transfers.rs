@@ -1,16 +1,18 @@
-//! Transfers payload bytes from holders to the store.
+//! Downloads payloads from holders (peers that have them) into the store. The protocol core decides what to fetch from
+//! whom. A transfer is the download from one holder.
 //!
-//! A large payload is fetched in parts. Each part is encoded with its hash tree (bao, groups of 16 KiB), and every
-//! group is verified before it is written. Several transfers may fetch one payload, each from a different holder. The
-//! store assigns the parts, so that no byte is requested twice. If a holder fails, the rest of its part goes to the
-//! other transfers, or waits for the next one. Small payloads are batched in one response, and each is verified as a
-//! whole.
+//! A large payload is fetched in parts. Each part arrives with the hashes that prove it (Bao encoding), and every group
+//! of 16 KiB is verified before it is written. Several transfers may fetch one payload, each from a different holder.
+//! The store assigns the parts to the transfers, so that no byte is requested twice. If a holder fails, the rest of its
+//! part goes to the other running transfers, or waits for a new transfer. Small payloads are batched in one response,
+//! and each is verified as a whole.
 //!
-//! If there is no space for a payload, it is not requested. This is not counted as a holder's failure, and is logged
-//! periodically rather than each time.
+//! If this node has no space for a payload, the payload is not requested. This does not count as a failure of the
+//! holder, and is logged periodically rather than each time.
 //!
-//! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A repair pauses between its
-//! parts ([`Throttle`]) unless the core marks it as urgent.
+//! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A background repair pauses
+//! between its parts to keep to the repair rate ([`Throttle`]). The core lifts this limit when, for example, a client
+//! needs the payload.
 
 use std::collections::BTreeMap;
 use std::future::Future;

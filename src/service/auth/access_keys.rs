@@ -1,4 +1,5 @@
-//! The access keys with which S3 clients sign their requests.
+//! The access keys with which S3 clients sign their requests. A node accepts the following key pairs. A grant is the
+//! set of rights with which a key pair was issued.
 //!
 //! | access key | secret | rights |
 //! |---|---|---|

@@ -1,10 +1,11 @@
-//! A pool of reusable buffers for the chunks of bodies.
+//! A pool of reusable buffers for the chunks of response bodies.
 //!
 //! Allocating a new buffer costs more than reading into it, because the operating system has to provide and clear every
 //! page.
 //!
-//! 1. A thread keeps at most [`KEPT`] bytes of idle buffers. The rest goes back to the system.
-//! 2. Only the bytes that were read into a buffer are visible.
+//! 1. A thread keeps at most [`KEPT`] bytes of idle buffers. Further buffers are freed.
+//! 2. A reused buffer still contains data from its previous use. Only the bytes that were newly read into it are
+//!    exposed, so one client never receives another client's data.
 
 use std::cell::RefCell;
 

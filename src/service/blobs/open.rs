@@ -1,9 +1,12 @@
 //! Opens a payload that is stored here, or that must be fetched from another node.
 //!
-//! 1. A missing payload is fetched. A large one is streamed to the reader while it arrives, and each block is verified
-//!    first. A reader waits at most [`FIRST_BYTE`]; the search for a holder continues after that.
-//! 2. A record may come from a dishonest peer. A payload whose size differs from its record is not served.
-//! 3. If there is no space for a payload, it is relayed without being stored ([`Blobs::pass_on`]).
+//! 1. A missing payload is fetched from a peer. A large payload is streamed to the reader while it arrives, and each
+//!    block is verified before it is sent. A reader waits at most [`FIRST_BYTE`] for the first byte. If the reader
+//!    gives up, the node still continues to search for a peer that has the payload.
+//! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its size differs from
+//!    the size in the record.
+//! 3. If this node has no space for a payload, the payload is relayed from a peer without being stored
+//!    ([`Blobs::pass_on`]).
 //! 4. The first read of a payload after startup verifies its hash. A corrupt payload counts as missing, so it is
 //!    fetched again from another node (read repair).
 

@@ -1,13 +1,14 @@
-//! The upload path: receives payloads, and publishes them.
+//! The upload path: receives payloads, and publishes them. To publish a payload is to write the version of a blob that
+//! refers to it.
 //!
-//! `check_size` and `admit` check the size, the free space on the disk and in the network, and the number of running
-//! uploads (admission control). `receive` writes the bytes to the store. The API compares them with the client's
-//! digest. `publish` writes the record and waits until it is durable here, and on as many nodes as the client asked
-//! for.
+//! An upload has four steps. First, `check_size` and `admit` check the size, the free space on the disk and in the
+//! network, and the number of running uploads (admission control). Then `receive` writes the bytes to the store. Next,
+//! the API compares their hash with the client's digest. Finally, `publish` writes the version, and waits until it is
+//! durable on this node and on as many nodes as the client asked for.
 //!
-//! 1. A payload is published only when all of it is here, durable or queued for the disk. An aborted upload leaves
-//!    nothing behind.
-//! 2. From then on it is published even if the client disconnects: only the response is lost.
+//! 1. A payload is published only when all of its bytes have arrived, and are durable or queued for the disk. An
+//!    aborted upload leaves nothing behind.
+//! 2. Once `publish` has been called, it finishes even if the client disconnects. Only the response is lost.
 //! 3. An upload that is too large, or for which there is no space, is refused as soon as this is known.
 
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 //!    readers take little memory.
 //! 2. Data in the page cache is read on the HTTP worker thread. Data that has to come from a disk is read on the
 //!    blocking thread pool.
-//! 3. If a payload has not been read since startup, the blocking pool verifies its bytes before they are sent. If they
-//!    are corrupt, the body continues at the same byte with data from another node.
+//! 3. If a payload has not been read since startup, the blocking pool verifies its bytes before they are sent. If the
+//!    bytes are corrupt, the payload is fetched from another node, and the response continues at the same offset.
 //! 4. A body has exactly the announced length, or it ends with an error that closes the connection.
 
 use std::fs::File;

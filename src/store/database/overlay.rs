@@ -1,7 +1,8 @@
 //! A copy-on-write overlay that opens the database without writing to its file: writes are kept in memory.
 //!
 //! redb writes a flag and some bookkeeping whenever it opens a database. A full or failing disk would refuse these
-//! writes, and they are not needed later.
+//! writes, and the node could then not even serve reads. The overlay accepts the writes instead. They can be discarded
+//! afterwards.
 //!
 //! 1. The underlying file never changes.
 //! 2. After the overlay is closed, it no longer reads the file.

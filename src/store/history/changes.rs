@@ -1,10 +1,13 @@
-//! Applies the changes of a commit to the message history.
+//! Applies the changes of a commit to the stored message history (the replicated message log).
 //!
-//! 1. Slots are decided and messages are delivered in order, without gaps. A change that breaks this rule fails its
-//!    whole batch, and the store is degraded until it is reopened.
-//! 2. Messages accepted before the node has a history are stored under the nil id. Joining the first history removes
-//!    these rows; the commit with [`HistoryChange::Join`] stores the messages again under the new id.
-//! 3. A pending conditional write in the current history protects its payload from garbage collection.
+//! 1. Slots (positions of the Paxos log) are decided in order and without gaps, and messages are delivered in the same
+//!    way. A change that breaks this rule fails the whole commit, and the store is degraded (read-only) until it is
+//!    reopened.
+//! 2. A node may accept messages from clients before it belongs to any history. These messages are stored under the nil
+//!    UUID as their history id. When the node joins its first history, the commit with [`HistoryChange::Join`] removes
+//!    these rows and stores the messages again under the real id.
+//! 3. A conditional write that is still undecided has no record that refers to its payload. So its stored message
+//!    protects the payload from garbage collection, as long as the node stays in the same history.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,10 @@
 //! The on-disk encoding of the message history. Every key starts with the id of the history.
 //!
+//! A slot is a position of the Paxos log, and holds a batch of ordered messages. The delivery index is a message's
+//! position in this node's delivery order. An ordered message also has a number, which is its position in the total
+//! order. A message's origin is the node that accepted it from a client, and its frontier lists its causal
+//! dependencies.
+//!
 //! | table | rest of the key | value |
 //! |---|---|---|
 //! | [`tables::HISTORIES`] | | [`HistoryState`], as JSON |
@@ -11,8 +16,9 @@
 //! | [`tables::FIRSTS`] | slot | delivery index of its first message |
 //! | [`tables::LAST`] | origin and channel | sequence number of the last delivered message |
 //!
-//! A causal message is stored in its row of `PLACES`, with slot and number 0. An ordered message is stored in its slot,
-//! and the row has only its id and its position in that slot.
+//! A causal message is stored in its row of `PLACES`, with slot and number 0. An ordered message is stored in its row
+//! of `SLOTS`. Its row of `PLACES` has only the message's id and its position within the slot's batch. A message is
+//! encoded as follows, with sizes in bytes:
 //!
 //! ```text
 //! message  origin (16), channel (1), sequence, slot of the frontier, ids in the frontier, media type,
@@ -21,8 +27,8 @@
 //!
 //! Numbers and lengths in values are LEB128 varints. Until the node joins a history, the history id is nil.
 //!
-//! 1. Slots up to [`HistoryState::decided`] are decided, and later slots hold accepted proposals. So a batch that is
-//!    accepted and then decided is written only once.
+//! 1. The rows of `SLOTS` up to [`HistoryState::decided`] hold decided batches, and later rows hold accepted proposals.
+//!    So a batch that is accepted and then decided is written only once: the decision only advances that counter.
 //! 2. Decoding corrupt bytes returns an error and never panics. It allocates no more memory than the size of the input.
 
 use std::collections::BTreeSet;

@@ -1,12 +1,13 @@
 //! Tracks partly received payloads: their running transfers, their readers, and partial files from before a restart.
 //!
 //! 1. Each payload has one [`Arrival`], shared by all its transfers and readers.
-//! 2. Verified bytes stay in `partial/` as long as the payload is missing. The files stay open while a transfer uses
-//!    them, and afterwards only for the [`MAX_KEPT`] most recently used payloads. A transfer that received nothing
-//!    leaves no files.
-//! 3. Partial files from before a restart are verified again. This happens when a transfer first needs them, so they do
-//!    not slow down startup.
-//! 4. Partial files are deleted when the payload arrives by another route, or is no longer needed.
+//! 2. Verified bytes stay in `partial/` as long as the node still needs the payload. The files are open while a
+//!    transfer uses them. Without a transfer, they stay open only for the [`MAX_KEPT`] most recently used payloads. A
+//!    transfer that received nothing leaves no files.
+//! 3. Partial files from before a restart are verified again. This happens when a transfer first needs them, so the
+//!    verification does not slow down startup.
+//! 4. Partial files are deleted when the payload arrives in another way, such as an upload of the same bytes, or is no
+//!    longer needed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

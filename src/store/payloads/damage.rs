@@ -1,8 +1,8 @@
 //! Tracks corrupt (damaged) copies of payloads, from their detection until the next commit removes them.
 //!
 //! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as missing.
-//! 2. The writer checks each report again before it removes the copy ([`Evidence`]), because a good copy may have
-//!    replaced the corrupt one in the meantime.
+//! 2. Before the store's writer removes the copy, it checks that the reported copy is still the stored copy
+//!    ([`Evidence`]). A good copy may have replaced the corrupt copy in the meantime.
 //!
 //! The number of reports is bounded by the number of running reads.
 

@@ -1,13 +1,13 @@
 //! An in-memory cache of frequently read payloads.
 //!
-//! Looking up, opening, reading and closing a file take a quarter of the time of a 64 KiB download. The cache saves
-//! that.
+//! Looking up, opening, reading and closing a file take a quarter of the time of a 64 KiB download. Serving the payload
+//! from memory avoids these steps.
 //!
 //! 1. Payloads are content-addressed, so entries never need invalidation. Bytes are verified when they enter the cache,
-//!    because the scrub does not check memory.
+//!    because the scrub (the periodic check for bit rot) does not check memory.
 //! 2. The cache only serves reads. It is never used to decide whether a payload is on disk.
-//! 3. A payload is admitted on its second read, so a scan does not evict popular payloads. It is admitted only if its
-//!    bytes are in the page cache, so no reader waits for the disk to fill this cache.
+//! 3. A payload is admitted on its second read, so a scan does not evict popular payloads. A payload file is admitted
+//!    only if its bytes are in the operating system's page cache, so no reader waits for the disk to fill this cache.
 
 use std::fs::File;
 use std::io;

@@ -3,11 +3,14 @@
 //! A payload is *condemned* while the garbage collector removes its row and unlinks its file.
 //!
 //! 1. A pinned payload is never condemned.
-//! 2. No new file may take the name of a condemned payload, because the pending unlink would delete it. An upload or
-//!    transfer of the same bytes waits in [`Pins::wait_until_spared`].
-//! 3. If only a pin kept a payload alive, the writer reconsiders the payload when its last pin is dropped.
-//! 4. The bytes of a small upload are held here until their record is written, so that both are in one commit. They are
-//!    discarded with the last pin.
+//! 2. No new file may take the name of a condemned payload, because the pending unlink would delete the new file. Files
+//!    are named by their hash, so this affects an upload or transfer of the same bytes. It waits in
+//!    [`Pins::wait_until_spared`] until the old file is gone.
+//! 3. If garbage collection skipped a payload only because of a pin, the store's writer checks the payload again when
+//!    its last pin is dropped.
+//! 4. The bytes of a small upload are held here, in memory, until the record that refers to them is written. This puts
+//!    the bytes and the record into one commit. If no record is written, the bytes are discarded when the last pin is
+//!    dropped.
 //!
 //! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
 

@@ -5,9 +5,9 @@
 //! KiB, and each inner node is stored as the hashes of its two children, in post-order, without a length prefix.
 //!
 //! bao-tree can build an outboard only from a complete file, which would mean reading every upload twice. So the tree
-//! is built incrementally, as in the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, section 5.1.2): a subtree
-//! is merged once it is complete and known not to be the root. The stack holds one hash for each set bit in the number
-//! of groups.
+//! is built incrementally, as in the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, section 5.1.2). A stack
+//! holds the hashes of the complete subtrees, one for each set bit in the number of groups so far. Two subtrees of
+//! equal size are merged as soon as more data shows that their parent is not the root.
 //!
 //! [`Tree::verified`] finds the valid groups of a partly transferred payload by checking them against the tree. So
 //! there is no separate list of received ranges that a crash could leave out of date.

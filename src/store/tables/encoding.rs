@@ -1,5 +1,9 @@
 //! The binary encoding of records on disk. Numbers in parentheses are sizes in bytes.
 //!
+//! A record holds the versions of one blob that no later write has replaced (its live versions). The winner is the
+//! version that reads return. A version's stamp is its hybrid logical clock timestamp, its origin is the node that
+//! wrote it, and its clock is its vector clock. The state hash is a hash of all live versions.
+//!
 //! ```text
 //! row      state hash (8), then the live versions, the winner first
 //! version  stamp (8), origin (16), flags (1), clock, the payload unless it is a tombstone;
@@ -15,7 +19,7 @@
 //! 1. Every record decodes to exactly what was encoded.
 //! 2. Decoding a corrupt row returns an error and never panics. It allocates no more memory than the size of the row.
 //!
-//! A tombstone that supersedes only writes of its own origin takes 34 bytes, compared with 161 as JSON.
+//! For example, a tombstone takes 34 bytes if only one node has ever written the blob, compared with 161 bytes as JSON.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,12 @@
 //! The secondary indexes for listing and searching blobs, and how they are updated when a record changes.
 //!
-//! 1. A live blob is indexed by time, by name and by GUID, using its winning version. A deleted blob is in the index of
-//!    tombstones. An object in a bucket is in the index of objects instead, so buckets do not flood the lists of blobs.
-//! 2. A blob with concurrent versions is also in the index of conflicts, even if its winner is a tombstone.
+//! 1. A blob that is not deleted is indexed by time, by name and by GUID, according to its current version. A deleted
+//!    blob is in the index of tombstones. An object in a bucket is in the index of objects instead of the first three
+//!    indexes, so buckets do not flood the lists of blobs.
+//! 2. A blob with concurrent versions is also in the index of conflicts, even if the version that won is a delete.
 //! 3. The index of names has each name with case and accents [folded]. For word search, it also has each suffix of the
-//!    name that starts at a later word, prefixed with [`WORDS`].
+//!    name that starts at a later word, prefixed with [`WORDS`]. For example, `My Café.jpg` is indexed as
+//!    `my cafe.jpg`, and also under the suffixes `cafe.jpg` and `jpg`.
 
 use std::ops::RangeInclusive;
 

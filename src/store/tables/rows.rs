@@ -1,14 +1,16 @@
 //! Detects and removes corrupt rows in the table of records.
 //!
-//! A row starts with a hash of the record's state, and its key starts with a hash of the GUID. These hashes serve as
-//! checksums, except for the payload's SHA-256, which they do not cover. At startup all rows are checked before
-//! anything is served. The same pass computes the summary for anti-entropy. The summary is never stored, so a crash
-//! cannot leave it out of date.
+//! A row starts with a hash of the record's versions, and its key starts with a hash of the blob's GUID. These hashes
+//! serve as checksums. They cover everything except the SHA-256 digest of the payload.
 //!
-//! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. Its
-//!    payloads stay on disk for the restored record.
+//! At startup, all rows are checked before anything is served. The same pass computes the summary (the hashes of the
+//! record set that anti-entropy compares). The summary is never stored, so a crash cannot leave it out of date.
+//!
+//! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. The
+//!    record's payloads stay on disk, so they need not be fetched again.
 //! 2. The indexes are then rebuilt from the remaining rows.
-//! 3. Each record is checked by exactly one thread, so the combined summary equals that of a single pass.
+//! 3. The check runs on several threads. Each record is checked by exactly one of them, so their combined summary
+//!    equals the summary of a single pass.
 
 use std::collections::BTreeSet;
 use std::num::NonZero;

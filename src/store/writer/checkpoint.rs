@@ -1,8 +1,10 @@
-//! Checkpoints: a background thread writes a frozen memtable to the tables in one transaction, which frees journal
-//! space.
+//! Checkpoints: a background thread copies recent commits from memory (a frozen memtable) into the database tables, in
+//! one transaction. The space of these commits in the journal (the write-ahead log) can then be reused.
 //!
-//! 1. After a checkpoint, everything that was journaled before it is durable in the tables. Reads continue throughout.
-//! 2. Only one checkpoint runs at a time, and the writer does not write to the tables meanwhile.
+//! 1. When a checkpoint ends, every commit that was in the journal when it began is durable in the tables. Reads
+//!    continue throughout.
+//! 2. Only one checkpoint runs at a time. Meanwhile the writer thread appends to the journal, but does not write to the
+//!    tables.
 //! 3. The writer does not exit before the checkpoint thread has finished.
 
 use std::sync::Arc;

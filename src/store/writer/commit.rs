@@ -1,17 +1,24 @@
 //! Computes the rows that one commit changes: records, their indexes, and the garbage collection (GC) of payloads.
 //! [`super::committer`] makes these rows durable.
 //!
-//! Payloads are deduplicated by hash and reference-counted: a *claim* is a reference from a record to a payload.
+//! Payloads are deduplicated by hash and reference-counted. A *claim* is a reference from a record to a payload. A
+//! *pin* is a temporary reference in memory, for example from a running upload. A record's *live* versions are those
+//! that no later write has superseded.
 //!
 //! 1. The indexes always match the records ([`crate::tables::indexes`]).
-//! 2. A record claims the payloads of its live versions. It also retains the payload of a superseded version until the
-//!    payload of the newer version has arrived. A tombstone has no payload, so it releases the old one immediately.
+//! 2. A record claims the payloads of its live versions. It also keeps its claim on the payload of a superseded version
+//!    until the payload of the newer version has arrived on this node. A delete has no payload to wait for, so it
+//!    releases the old payload immediately.
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
-//! 4. A payload is garbage-collected in the commit in which it has no claim and no pin left. A conditional write of
-//!    this node claims its payload until the write is decided.
-//! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing. Claims that
-//!    retained it only for a superseded version are dropped.
+//! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. A conditional write
+//!    that this node has proposed claims its payload until the write is decided.
+//! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing and is fetched
+//!    again. Claims for superseded versions are dropped.
 //! 6. The usage counters match the tables after every commit.
+//!
+//! Garbage collection is how a node reclaims disk space. A large payload is a file, which is unlinked after the commit.
+//! A small payload is a row in the database, whose pages are reused for later writes. There is no compaction: the node
+//! never compacts the database file, and never removes the tombstones of deleted blobs.
 
 mod eviction;
 mod keeping;

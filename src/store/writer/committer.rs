@@ -1,8 +1,8 @@
-//! Makes a batch durable: first in the journal (the write-ahead log), and later in the tables.
+//! Makes a batch of write requests durable: first in the journal (the write-ahead log), and later in the database
+//! tables.
 //!
 //! The rows of a batch are appended to the journal with one fsync, and readers find them in the memtable. When one half
-//! of the journal is full, a [`checkpoint`] moves its rows to the tables while appends go to the other
-//! half.
+//! of the journal is full, a [`checkpoint`] moves its rows to the tables while appends go to the other half.
 //!
 //! 1. A request is acknowledged only after its batch is durable and visible to readers.
 //! 2. After a disk error nothing is written until the store is reopened ([`crate::Store::reopen`]). A failed fsync is

@@ -1,8 +1,9 @@
 //! The startup fence: a restarted node stays silent until it knows that its disk has not lost anything that peers have
 //! seen.
 //!
-//! A disk that was copied or restored from a backup lacks some of its node's messages, ballots and votes. If the node
-//! reused their ids, peers could deliver different messages under one id. Therefore:
+//! A disk that was copied or restored from a backup lacks some of its node's messages, Paxos ballots and votes. If the
+//! node reused the ids of the lost messages, peers could deliver different messages under one id. If it forgot a vote,
+//! a decided log position could be decided again differently. Therefore:
 //!
 //! 1. After startup, a node is fenced until it has caught up with a quorum of voters. Each of these voters also reports
 //!    the last messages and votes that it has seen from this node. A fenced node does not vote or start a ballot. It

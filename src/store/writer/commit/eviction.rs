@@ -1,8 +1,9 @@
 //! Cache eviction: chooses the cached payloads to delete when space is short.
 //!
-//! It uses the CLOCK (second chance) algorithm, an approximation of LRU. A hand moves through the payloads in hash
-//! order, and skips a payload once if a client has read it since the last visit. The read that first fetched a payload
-//! does not count, so a client that scans everything evicts few popular payloads.
+//! It uses the CLOCK (second chance) algorithm, an approximation of LRU. A cursor (the clock's hand) cycles through the
+//! cached payloads in hash order. It evicts each payload that it reaches, unless a client has read the payload since
+//! the cursor last passed it. The read that first fetched a payload does not count, so a client that scans everything
+//! evicts few popular payloads.
 
 use std::ops::Bound;
 

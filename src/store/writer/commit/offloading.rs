@@ -1,8 +1,10 @@
-//! Updates the tables of the [remote tier](crate::remote) in a commit. Without a remote tier, this module does nothing.
+//! Updates the tables that track which payloads are in the [remote tier](crate::remote), the external object store
+//! behind the disk. Without a remote tier, this module does nothing.
 //!
-//! 1. Every kept payload file is either queued for upload or already offloaded. Files from before the remote tier was
-//!    attached are queued gradually by the offloader.
-//! 2. The commit that removes a kept copy also queues its remote object for deletion.
+//! 1. Every payload file that the node keeps as a replica, rather than as cache, is either queued for upload or already
+//!    offloaded. The exception is files from before the remote tier was configured, which the background task
+//!    `Offloader` queues gradually.
+//! 2. The commit that removes a replica also queues its object in the remote tier for deletion.
 
 use gossip_cdn_protocol::ContentHash;
 use redb::Error;
