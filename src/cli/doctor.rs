@@ -354,8 +354,9 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
 fn fork(fork: &Value) -> String {
     let slot = fork["slot"].as_u64().map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
     let ballot = fork["ballot"].as_u64().zip(fork["coordinator"].as_str());
-    let ballot = ballot.map(|(round, node)| format!(", which this node received in ballot {round} of node {node}")).unwrap_or_default();
-    format!("node {} has conflicting messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
+    let ballot =
+        ballot.map(|(round, node)| format!(" (this node got its version from coordinator {node}, in ballot {round})")).unwrap_or_default();
+    format!("node {} and this node have different messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
 }
 
 /// Whether the node is registered at its bootstrap nodes.
@@ -422,8 +423,8 @@ mod tests {
         let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
         let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
         let finding = history(Ok(&status), Ok(&json!({})));
-        let said = "node a has conflicting messages in slot 7, which this node received in ballot 2 of node c; \
-             node b has conflicting messages in a slot";
+        let said = "node a and this node have different messages in slot 7 (this node got its version from coordinator c, in ballot 2); \
+             node b and this node have different messages in a slot";
         assert!(finding.verdict == Verdict::Fault && finding.detail.ends_with(said), "{finding:?}");
     }
 

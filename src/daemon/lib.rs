@@ -355,7 +355,9 @@ fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), Sta
         return config.join.clone().transpose().map(|_| ()).map_err(|fault| StartError::Config(fault.to_string()));
     };
     if !node_credentials.admission.admits(node_credentials.network, PublicKey(identity.public)) {
-        tracing::warn!("this node has a new key, and its closed network does not know it: start it once with a new invitation (--join)");
+        tracing::warn!(
+            "this node's key has changed, and the network does not recognise the new key: restart the node once with a new invitation (--join)"
+        );
     }
     Ok(())
 }

@@ -110,9 +110,11 @@ pub(crate) async fn expel_owner(_may: MayAdmin, name: Path<String>, service: Dat
     // Two invitations for one name make two guests.
     let guests: BTreeMap<_, _> = members.iter().filter(|member| is_of(member, &name)).map(|member| (member.owner(), member)).collect();
     if guests.is_empty() {
-        return Err(
-            Error::Invalid("unknown-owner", "No guest has that name: `gossip-cdn members` lists nodes and owners.".to_owned()).into()
-        );
+        return Err(Error::Invalid(
+            "unknown-owner",
+            "No invited owner has that name. Run `gossip-cdn members` to see the names.".to_owned(),
+        )
+        .into());
     }
     for member in guests.values() {
         put_out(&service, &key, member, Scope::Owner).await?;
