@@ -268,8 +268,8 @@ fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &Command
         Err(error) => return Finding::fault("members", error.to_string(), remedy),
     };
     if let Some(why) = status.ok().and_then(|status| status["refused"].as_str()) {
-        let remedy = "writes to this node reach no other node. To rejoin a closed network, start it with --join and a new invitation; if \
-                      it was expelled, also use an empty folder";
+        let remedy = "data written to this node is not replicated. To rejoin a closed network, restart the node with --join and a new \
+                      invitation; if it was expelled, also give it an empty data folder";
         return Finding::fault("members", format!("other nodes refuse this one: {why}"), remedy);
     }
     let count = |state: &str| entries(found, "members").filter(|member| member["state"] == state).count();

@@ -100,8 +100,8 @@ fn obstacle(shown: &Value) -> Option<String> {
     let fewer = if most > 0 { format!(", or run `gossip-cdn settings copies={most}`") } else { String::new() };
     (most < copies).then(|| {
         format!(
-            "the other nodes can keep only {most} of {copies} copies. Add a node{fewer}. This node accepts no uploads until `gossip-cdn \
-             drain --undo`"
+            "the other nodes can keep only {most} of {copies} copies. Add a node{fewer}. This node rejects uploads until you run \
+             `gossip-cdn drain --undo`"
         )
     })
 }

@@ -1,6 +1,6 @@
 //! Reads payloads for clients, and encodes them for peers. Reads verify the content hash to detect bit rot.
 //!
-//! 1. The first time that a client reads bytes after startup, they are verified before they are sent ([`verified`]).
+//! 1. After startup, each part of a payload is verified the first time that any client reads it ([`verified`]).
 //!    Large payloads for peers are verified every time.
 //! 2. A copy that fails verification counts as missing from then on ([`damage`]). So does a copy whose file is missing,
 //!    has the wrong length, or gives an I/O error.

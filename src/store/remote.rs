@@ -66,8 +66,8 @@ pub enum RemoteTierError {
     Failed(String),
     /// The marker names another node.
     #[error(
-        "the prefix belongs to node {0}; give each node its own prefix, or, if this node permanently replaces that one, write {1} into the \
-         object `{MARKER}` under the prefix"
+        "the prefix belongs to node {0}; give each node its own prefix. If this node permanently replaces that node, write its id \
+         {1} into the object `{MARKER}` under the prefix"
     )]
     Foreign(String, NodeId),
     /// The folder has used a remote tier, and this one has no marker.

@@ -1,10 +1,10 @@
 //! Trust in a closed network: admission, expulsion, ownership of blobs, and grants. In an open network every node is a
 //! member and nothing is signed.
 //!
-//! Every node of a closed network belongs to an owner, and the founder is the owner who created the network. A node
-//! trusts the nodes of its own owner and those of the founder. A GUID that a node generates contains the id of its
-//! owner. A GUID without an owner is called common. A grant is the set of permissions of a token or an S3 key pair, and
-//! the ledger lists an owner's grants.
+//! - Every node of a closed network belongs to an **owner**. The **founder** is the owner who created the network. A
+//!   node trusts the nodes of its own owner and those of the founder.
+//! - A GUID that a node generates contains the id of its owner. A GUID without an owner is called **common**.
+//! - A **grant** is the set of permissions of a token or an S3 key pair. The **ledger** lists an owner's grants.
 //!
 //! Ownership:
 //!

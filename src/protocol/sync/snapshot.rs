@@ -8,8 +8,8 @@
 //! 1. Stretches are disjoint, so no two peers are asked for the same record.
 //! 2. At most [`MAX_SOURCES`] peers are used, each for one page at a time.
 //! 3. If a page does not arrive, the rest of its stretch is queued again. Nothing is skipped.
-//! 4. Progress is not saved separately. After a crash the node compares partitions again, and skips those of which it
-//!    has at least half.
+//! 4. Progress is not saved separately. After a crash the node compares partitions again, and skips every partition
+//!    for which it already has at least half of the records.
 //! 5. Received records wait in a bounded buffer (the overlay) until they are durable. Space in this buffer is reserved
 //!    before a page is requested, so no record is dropped on arrival.
 //! 6. A snapshot ends when it is complete, after [`MAX_PAGES`] pages, or when fewer than [`LEAST_GAIN`] new records

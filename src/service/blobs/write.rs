@@ -1,4 +1,4 @@
-//! Write conditions, deletes and restores, and waiting until other nodes have a write.
+//! Checks the preconditions of writes, deletes and restores blobs, and waits for writes to replicate.
 
 use std::time::Duration;
 
