@@ -1,12 +1,13 @@
-//! The driver is the event loop that runs the sans-I/O protocol core and executes its outputs.
+//! The driver is the event loop of a node. It runs the protocol core, a state machine that does no I/O itself
+//! (sans-I/O), and performs the network calls and disk writes that the core requests.
 //!
 //! 1. One task runs the core, on its own thread; the rest of the node calls it through [`Handle`]. The same task polls
-//!    the futures of the core's outputs.
+//!    the futures of the operations that the core has requested.
 //! 2. The core's disk writes (values of the type `Persist`) go to the store's writer in the order in which the core
 //!    requests them. See the module `persists`.
-//! 3. A client may be told the position of its ordered message before the delivery of that message is durable on this
-//!    node ([`Standing::Ordered`]). The client must still be able to read its own message. So a read of the message
-//!    history first waits for all earlier disk writes ([`Handle::history`]).
+//! 3. Clients can read their own writes: a read of the message history first waits for pending disk writes
+//!    ([`Handle::history`]). This is necessary because a message can be acknowledged ([`Standing::Ordered`]) before
+//!    this node has stored its delivery.
 //! 4. When the node has to change its key, because another node uses the same key, a new core replaces the old core as
 //!    soon as the new key is on disk. Calls that arrive in the meantime wait for the new core.
 //! 5. When the store fails, the driver reopens the store and builds a new core from it. Pending calls get an error, and
@@ -177,7 +178,7 @@ impl Driver {
                 node.resume(self.core.node.counters());
                 self.core.succeed(node, self.store.generation());
             }
-            Err(fault) => tracing::warn!(%fault, "the store was reopened, but it cannot be read"),
+            Err(fault) => tracing::warn!(%fault, "cannot read the store after reopening it; will retry"),
         }
     }
 
@@ -190,7 +191,7 @@ impl Driver {
         self.store.take_key(secret).await?;
         let mut node = (self.build)()?;
         node.follow(self.core.node.counters());
-        tracing::info!(was = %self.core.node.id(), is = %node.id(), "the node continues with a new key");
+        tracing::info!(was = %self.core.node.id(), is = %node.id(), "this node switched to a new key and node id");
         self.core.succeed(node, self.store.generation());
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Stores for tests.
+//! Opens a store for the runtime's unit tests.
 
 use std::path::Path;
 

@@ -4,12 +4,12 @@
 //! network the core accepts only members and invited nodes; in an open network any node can join and write.
 //!
 //! 1. The request body is not read unless the caller has authenticated with a node key.
-//! 2. A message that is malformed, or is for another cluster or protocol version, changes nothing. It is counted
-//!    against its sender.
-//! 3. The memory for request bodies is limited while they arrive, before they are parsed: see `bodies`.
+//! 2. A message that is malformed, or is for another cluster or protocol version, changes nothing. It is counted as
+//!    misbehavior of its sender.
+//! 3. Request bodies share a memory budget, which is enforced while they arrive (see `bodies`).
 //! 4. Payload bytes go from the store to the network without passing through the protocol core. A thread of the
-//!    blocking pool reads them, at most `PIECES` chunks ahead of the receiver. A receiver that falls below the minimum
-//!    rate ([`Pace`]) is disconnected, which frees the thread and the buffers for other transfers.
+//!    blocking pool reads them, at most `PIECES` chunks ahead of the receiver (backpressure). A receiver that falls
+//!    below the minimum rate ([`Pace`]) is disconnected, which frees the thread and the buffers for other transfers.
 
 mod bodies;
 mod errors;
@@ -253,14 +253,14 @@ async fn ask<T: DeserializeOwned>(
     let sending = if is_trusted(caller, context).await? { &context.sending } else { &context.sending_to_guests };
     let pieces = length(&envelope.body).div_ceil(PIECE as u64).clamp(1, PIECES as u64);
     let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
-    let permit = Arc::clone(sending).try_acquire_many_owned(pieces).map_err(|_| errors::busy("too many payloads are being sent"))?;
+    let permit = Arc::clone(sending).try_acquire_many_owned(pieces).map_err(|_| errors::busy("this node is sending too many payloads"))?;
     Ok((envelope.body, permit))
 }
 
 async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
     let (PayloadsRequest { hashes }, _permit) = ask(&request, body, &context, |_| MAX_BATCH_BYTES).await?;
     if hashes.len() > MAX_BATCH {
-        return Err(malformed(request.head(), &context, &format!("it asks for more than {MAX_BATCH} payloads")));
+        return Err(malformed(request.head(), &context, &format!("the request asks for more than {MAX_BATCH} payloads")));
     }
     let mut pieces = Vec::with_capacity(2 * hashes.len());
     let mut total = 0;
@@ -345,7 +345,7 @@ fn body_of(passed: mpsc::Receiver<Passed>) -> impl Stream<Item = io::Result<Byte
             Some(Some(Ok(piece))) => Some((Ok(piece), Some(passed))),
             Some(Some(Err(fault))) => Some((Err(fault), None)),
             Some(None) => None,
-            None => Some((Err(io::Error::new(io::ErrorKind::TimedOut, "the reader is too slow")), None)),
+            None => Some((Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is receiving the payload too slowly")), None)),
         }
     })
 }

@@ -1,12 +1,13 @@
-//! Outgoing calls to other nodes: protocol messages, payload transfers, and heartbeats on the local network ([`lan`]).
+//! The client side of the peer API. It handles outgoing traffic to other nodes: protocol messages, payload transfers,
+//! and heartbeats on the local network ([`lan`]).
 //!
 //! 1. Payload transfers have their own thread, so that bulk data never delays the response to a probe of the failure
 //!    detector.
 //! 2. Every wait has a timeout: for the connection, for the response, and for each chunk of a body.
 //! 3. Nothing from a peer is trusted: bodies are limited in size, the core validates JSON, and payload bytes are
 //!    verified against their hash.
-//! 4. Only a response from the node itself shows that the node is alive. A response from another server at the node's
-//!    address, or from a proxy in front of the node, does not.
+//! 4. A peer counts as alive only if the peer itself responds. A response from a proxy, or from another server at the
+//!    peer's address, does not count.
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called over plain HTTP.
 
 mod connector;
@@ -115,7 +116,7 @@ pub async fn public_invitation(address: &str) -> Option<Result<Invitation, Strin
         return Some(Err(format!("--bootstrap {address} refused the request: {why}")));
     }
     let invitation = str::from_utf8(&body).ok()?.trim().parse().ok()?;
-    tracing::info!(address, "the bootstrap node has a public invitation");
+    tracing::info!(address, "received a public invitation from the bootstrap node");
     Some(Ok(invitation))
 }
 
@@ -128,7 +129,7 @@ async fn post(client: &Client, url: &str, json: Bytes, time_limit: Duration) -> 
         return Ok(body);
     }
     let fault = fault_of(status, content_type.as_ref(), &body);
-    tracing::debug!(url, %status, "the message was not accepted: {fault:?}");
+    tracing::debug!(url, %status, "a request to another node was rejected: {fault:?}");
     Err(fault)
 }
 
@@ -179,15 +180,15 @@ struct Answered {
 async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: usize) -> Result<Answered, CallError> {
     let sending = async {
         let mut answer = request.timeout(time_limit).send_body(body).await.map_err(|fault| {
-            tracing::debug!("no answer: {fault}");
+            tracing::debug!("a request to another node got no response: {fault}");
             another_node(&fault).map_or(CallError::Unreachable, CallError::AnotherNode)
         })?;
         let (status, content_type) = (answer.status(), answer.headers().get(CONTENT_TYPE).cloned());
         let body = match answer.body().limit(most).await {
             Ok(body) => body,
             Err(_) if status != StatusCode::OK => Bytes::new(),
-            Err(PayloadError::Overflow) => return Err(CallError::Malformed(format!("its response has more than {most} bytes"))),
-            Err(fault) => return Err(CallError::Malformed(format!("its response was truncated: {fault}"))),
+            Err(PayloadError::Overflow) => return Err(CallError::Malformed(format!("the response is larger than {most} bytes"))),
+            Err(fault) => return Err(CallError::Malformed(format!("the response was truncated: {fault}"))),
         };
         Ok(Answered { status, content_type, body })
     };

@@ -1,4 +1,5 @@
-//! Queries for replica placement: which payloads this node has a copy of, and which records refer to them.
+//! Answers the queries that replica placement needs: which payloads (blob contents) this node stores, and which blobs
+//! refer to them.
 
 use std::ops::Bound;
 

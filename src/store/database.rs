@@ -1,4 +1,4 @@
-//! The database file. It can be closed and reopened while handles to the store stay valid.
+//! Opens the embedded database (redb), and reopens it after a disk error. Handles to the store stay valid throughout.
 //!
 //! After an I/O error, redb refuses every operation, including reads. So until the file is reopened, the store serves
 //! the last commit through a read-only [`Overlay`].
@@ -87,7 +87,7 @@ impl Database {
         });
         match overlaid {
             Ok(database) => *place = Some(database),
-            Err(error) => tracing::warn!(%error, "cannot open the database in read-only mode either"),
+            Err(error) => tracing::warn!(%error, "cannot reopen the failed database for reading; reads fail until the store recovers"),
         }
     }
 }
@@ -97,7 +97,7 @@ impl Database {
 pub(super) fn drop_page_cache(file: &File) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed) {
-        tracing::debug!(%error, "cannot drop the cached pages of a file");
+        tracing::debug!(%error, "cannot evict a file from the operating system's page cache");
     }
     #[cfg(not(target_os = "linux"))]
     let _ = file;

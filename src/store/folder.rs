@@ -1,4 +1,5 @@
-//! The data folder: its layout, its lock, and the format file that records its format version and its cluster.
+//! Manages the data folder, which holds all files of a node. This module locks the folder, checks its format version
+//! and cluster name, and defines where each file is stored.
 //!
 //! ```text
 //! DIR/store.json     the format file; it is checked before anything else is touched
@@ -46,7 +47,8 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// A newer release wrote it.
-    #[error("the data folder {} has format {found}, but this release reads only format {ours}; use a newer release, or choose another folder with --data", .dir.display())]
+    #[error("the data folder {} has format version {found}, but this release supports only version {ours}; use a newer release, \
+         or choose another folder with --data", .dir.display())]
     NewerFormat {
         /// The folder.
         dir: PathBuf,
@@ -78,14 +80,21 @@ pub enum OpenError {
         wanted: String,
     },
     /// It belongs to a node of another closed network or owner than the invitation.
-    #[error("the invitation is for a different closed network or owner than this data folder; choose another folder with --data")]
+    #[error(
+        "this data folder belongs to a different closed network or owner than the invitation does; use the folder's \
+         own invitation, or choose another folder with --data"
+    )]
     OtherNetwork,
     /// It has blobs, and the invitation is for a node of a guest.
-    #[error("a guest's node must start empty, but this data folder contains unsigned blobs; choose an empty folder with --data")]
+    #[error(
+        "this data folder already contains blobs, but a node that joins with a guest invitation must start empty; \
+         choose an empty folder with --data"
+    )]
     NotEmpty,
     /// It belongs to a closed network whose members did not sign their claims.
     #[error(
-        "the data folder belongs to a closed network from an earlier version; start one node with --closed, and let the others --join with its new invitation (blobs and messages are kept)"
+        "the data folder belongs to a closed network that an earlier release created; to upgrade the network, start \
+         one node with --closed and pass its new invitation to the other nodes with --join (blobs and messages are kept)"
     )]
     OlderNetwork,
     /// The node cannot replace its key.
@@ -457,7 +466,7 @@ impl Partial {
     /// Removes the payload's file and its tree.
     pub(super) fn remove(&self) {
         if let Err(error) = remove(&self.path).and_then(|()| remove(&outboard_of(&self.path))) {
-            tracing::warn!(%error, "cannot remove a partial payload that is no longer needed; it will be removed at the next start");
+            tracing::warn!(%error, "cannot remove the file of an abandoned transfer; the file will be removed at the next start");
         }
     }
 }

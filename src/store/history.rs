@@ -1,6 +1,7 @@
-//! Stores the message history (the replicated message log), including the Paxos state. A node can switch from one
-//! history to another, so the tables may hold several histories, each under its own id. This module has the reads,
-//! [`changes`] has the writes, and [`rows`] has the encoding.
+//! Reads the message history (the replicated message log) and its Paxos state from the database. Writes are in
+//! [`changes`], and the encoding is in [`rows`].
+//!
+//! A node can switch from one history to another, so the tables may hold several histories, each under its own id.
 //!
 //! 1. A [`History`] is a snapshot: later commits do not change it.
 //! 2. The cost of startup depends on the number of undelivered messages and the number of nodes that have sent
@@ -145,7 +146,7 @@ impl History {
             remembered.accepted.insert(rows::number_of(slot.value()), rows::accepted_of(accepted.value())?);
         }
         if decided > 0 && link(&self.view, self.id, decided)?.is_none() {
-            return Err(damaged("the hash of a slot is missing"));
+            return Err(damaged("the hash of the last decided log slot is missing"));
         }
         remembered.kept = self.kept()?;
         remembered.left = set_aside(&self.view)?.into_iter().map(|(founding, _)| founding.id).collect();
@@ -156,7 +157,7 @@ impl History {
             match channel {
                 Channel::Causal => {
                     let delivered = self.delivered(MessageId { origin, channel, sequence })?;
-                    remembered.causal.push(delivered.ok_or_else(|| damaged("a message is missing"))?.1);
+                    remembered.causal.push(delivered.ok_or_else(|| damaged("a delivered causal message is missing"))?.1);
                 }
                 Channel::Ordered => _ = remembered.ordered.insert(origin, sequence),
             }
@@ -203,7 +204,7 @@ impl History {
         };
         let found = match usize::try_from(entry).ok().and_then(|entry| batch.entries.get(entry)) {
             Some(Entry::Message(message)) if message.id == place.id => Ok(message.clone()),
-            Some(_) | None => Err(damaged("a message is missing from its slot")),
+            Some(_) | None => Err(damaged("an ordered message is missing from its log slot")),
         };
         *last = Some((slot, batch));
         found

@@ -1,4 +1,4 @@
-//! Resumable transfers of large payloads from peers.
+//! Receives large payloads (blob contents) from other nodes, in downloads that can be resumed.
 //!
 //! 1. Bytes are verified against the payload's Merkle tree in groups of 16 KiB. Only verified groups are written,
 //!    counted and shown to readers.
@@ -60,16 +60,16 @@ pub struct TrafficCounts {
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
     /// The bytes do not match the hash: the holder misbehaves.
-    #[error("the bytes do not match the hash")]
+    #[error("the received data does not match the payload's hash")]
     WrongBytes,
     /// The stream ended or broke.
-    #[error("the stream ended unexpectedly")]
+    #[error("the transfer ended before all requested data was received")]
     Ended,
     /// The part had stalled, and another transfer fetches the rest of it.
-    #[error("another transfer took over this part")]
+    #[error("this part of the payload stalled and is now being fetched from another node")]
     TakenOver,
     /// The bytes cannot be written here.
-    #[error("cannot write the payload: {0}")]
+    #[error("cannot write the payload to disk: {0}")]
     Local(io::Error),
 }
 

@@ -1,7 +1,8 @@
-//! Paginated listings of blobs, in each order that has an index.
+//! Lists blobs page by page, sorted by time, name or GUID.
 //!
 //! The cursor is the index key of the last entry of the previous page (keyset pagination). So every page costs one seek
-//! plus its entries. Writes between two pages do not repeat or skip a blob, unless they move that blob in the order.
+//! plus its entries. A write between two page requests cannot cause a blob to be repeated or skipped, unless it changes
+//! that blob's sort key.
 
 use std::ops::Bound;
 
@@ -69,10 +70,13 @@ pub struct ListPage {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ListError {
     /// The cursor does not belong to a list in this order.
-    #[error("the cursor does not belong to this list")]
+    #[error("the pagination cursor is not valid for this listing")]
     InvalidCursor,
     /// No index serves this query.
-    #[error("a search by name must be sorted by name, and deleted blobs and conflicts can only be sorted by newest first")]
+    #[error(
+        "this combination of filter and sort order is not supported: a name search must be sorted by name; lists of \
+         deleted blobs or conflicts must be sorted newest first and cannot be searched"
+    )]
     NoIndex,
     /// The store cannot be read.
     #[error("{0}")]

@@ -1,4 +1,4 @@
-//! The index of the objects in buckets, and paginated listings by prefix and delimiter.
+//! Indexes the objects in S3 buckets, and lists them page by page, filtered by prefix and grouped by delimiter.
 //!
 //! A row of the index has this layout, with sizes in bytes. The owner is the party to whom the bucket belongs, and the
 //! stamp is the timestamp of the object's current version.
@@ -114,7 +114,8 @@ fn page(view: &View, head: &[u8], query: KeyQuery<'_>) -> Result<KeyPage, Error>
             page.next = page.objects.last().map(|object| &object.key).max(page.folders.last()).cloned();
             break;
         }
-        let key = str::from_utf8(&key.value()[head.len()..]).map_err(|_| Error::Corrupted("the key of an object is not UTF-8".into()))?;
+        let key =
+            str::from_utf8(&key.value()[head.len()..]).map_err(|_| Error::Corrupted("a stored object key is not valid UTF-8".into()))?;
         match query.folder_of(key) {
             Some(folder) => {
                 rows = seek(at(folder, &[BEYOND]))?;

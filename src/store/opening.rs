@@ -1,14 +1,14 @@
-//! Startup and crash recovery.
+//! Opens the store at startup and performs crash recovery.
 //!
-//! 1. Every start increases the node's incarnation number, and makes it durable before other nodes can see it.
-//! 2. The journal is replayed into the memtable before anything is read.
+//! 1. Every start increases the node's incarnation number, which lets other nodes tell new membership information from
+//!    old. The number is durable before other nodes can see it.
+//! 2. The journal (the write-ahead log) is replayed into memory before anything is read.
 //! 3. Leftovers of a crash are deleted: temporary files, payloads that no record refers to, and payload files that are
 //!    not in the database. Partly transferred payloads are kept if the node still needs them.
 //! 4. Corrupt records are removed ([`super::tables::rows`]). If the database is corrupt elsewhere or lacks a table, the
 //!    store may refuse to open. If it does open, it returns only data that was really written.
-//! 5. After a disk error, the running node reopens the store by the same steps. This starts a new generation of the
-//!    store: requests that were queued before the error are never written. Payloads that running uploads have pinned
-//!    are not deleted.
+//! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
+//!    error are never written. The payloads of running uploads are not deleted.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -156,7 +156,7 @@ fn open_database(folder: &Folder, database: &Database) -> Result<redb::Database,
         // With an empty database the sweep would remove them all.
         return Err(OpenError::Database {
             dir: folder.dir().to_owned(),
-            reason: "the folder has payload files, but store.redb is missing".to_owned(),
+            reason: "the database file store.redb is missing, although the folder contains payload files".to_owned(),
         });
     } else {
         folder.temporary_database()
@@ -187,7 +187,7 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     };
     let is_there = path.exists();
     if known.is_some() && !is_there {
-        return Err(Error::Corrupted("the journal is missing".to_owned()));
+        return Err(Error::Corrupted("the journal is missing (the write-ahead log, in the file `journal`)".to_owned()));
     }
     let key = known.unwrap_or_else(|| blake3::derive_key("gossip-cdn 2026 journal of the message history", &options.fresh_key));
     let sequence = if known.is_some() { tables::journaled(&db.begin_read()?)? } else { 0 };
@@ -225,7 +225,7 @@ impl FolderContent {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
-        tracing::error!(found = damaged.len(), "removed corrupt records; they will be fetched again from other nodes");
+        tracing::error!(found = damaged.len(), "removed corrupt records (blob metadata); they will be fetched again from other nodes");
         self.journal.restart();
         (self.bytes, self.recent) = (0, Memtables::of(Memtable::default(), self.journal.sequence()));
         Ok(())

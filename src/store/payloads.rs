@@ -1,7 +1,7 @@
-//! Reads payloads for clients, and encodes them for peers. Reads verify the content hash to detect bit rot.
+//! Reads payloads (blob contents) for clients and for other nodes. Reads verify the content hash to detect bit rot.
 //!
-//! 1. After startup, each part of a payload is verified the first time that any client reads it ([`verified`]).
-//!    Large payloads for peers are verified every time.
+//! 1. After startup, each part of a payload is verified the first time that any client reads it ([`verified`]). A large
+//!    payload is verified every time it is sent to another node.
 //! 2. A copy that fails verification counts as missing from then on ([`damage`]). So does a copy whose file is missing,
 //!    has the wrong length, or gives an I/O error.
 //!
@@ -64,7 +64,7 @@ impl PayloadReader {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The bytes are not those of the payload. It is missing now, and has to come from another node.
-    #[error("the local copy is corrupt")]
+    #[error("this node's copy of the payload is corrupt")]
     Damaged,
     /// The operating system refuses the read.
     #[error("cannot read the payload: {0}")]
@@ -129,7 +129,11 @@ impl FirstReading {
     pub fn read(&self, offset: u64, length: usize) -> Result<Bytes, ReadError> {
         let end = offset.saturating_add(length as u64);
         if end > self.size || length == 0 {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is empty or outside the payload").into());
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the requested byte range is empty or extends past the end of the payload",
+            )
+            .into());
         }
         let mut groups = offset / GROUP as u64..end.div_ceil(GROUP as u64);
         let is_known = !self.is_from_remote() && self.groups.have(groups.clone());
@@ -179,16 +183,16 @@ fn is_damage(error: &io::Error) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub enum PutError {
     /// Its bytes do not match the hash: the sender misbehaves.
-    #[error("the bytes do not match the hash")]
+    #[error("the received data does not match the payload's hash")]
     WrongBytes,
     /// Larger than [`super::INLINE_MAX`]: it has to come as an [`super::Incoming`].
-    #[error("the payload is too large to be stored inline")]
+    #[error("the payload is too large to be stored in the database")]
     TooLarge,
     /// Not all bytes are here yet.
-    #[error("the payload is incomplete")]
+    #[error("the payload has not been received completely")]
     Incomplete,
     /// A file cannot be written.
-    #[error("cannot write the payload: {0}")]
+    #[error("cannot write the payload to disk: {0}")]
     Local(#[from] io::Error),
     /// The database cannot be written.
     #[error("{0}")]
@@ -263,7 +267,7 @@ impl Store {
         let Some(payload) = self.payload(hash).map_err(io::Error::other)? else { return Ok(false) };
         let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
         if range.start > range.end || range.end > payload.size() || ![range.start, range.end].iter().all(bounds) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is outside the payload or not aligned to 16 KiB groups"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the byte range is outside the payload or not aligned to 16 KiB"));
         }
         if range.is_empty() {
             return Ok(true);

@@ -1,4 +1,4 @@
-//! The queries of the protocol core: the implementation of [`gossip_cdn_protocol::Store`].
+//! Implements [`gossip_cdn_protocol::Store`], the trait through which the protocol core reads from the database.
 
 use std::ops::Bound;
 use std::sync::atomic::Ordering;

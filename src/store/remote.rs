@@ -11,8 +11,7 @@
 //!    new name, so a delayed delete cannot remove the new copy.
 //! 3. Bytes from the remote tier are verified on every read. Merkle trees and small payloads stay on the local disk.
 //! 4. Each node needs its own prefix in the object store. A marker object under the prefix holds the id of the node
-//!    that owns it, and a node uses the remote tier only while the marker has that node's id. An outage of the object
-//!    store does not count as data loss.
+//!    that owns it, and no other node will use the prefix. An outage of the object store does not count as data loss.
 //!
 //! The protocol core is unaware of the remote tier: it sees an offloaded payload as an ordinary local copy.
 //! `writer/commit/offloading.rs` updates the tables.
@@ -66,12 +65,15 @@ pub enum RemoteTierError {
     Failed(String),
     /// The marker names another node.
     #[error(
-        "the prefix belongs to node {0}; give each node its own prefix. If this node permanently replaces that node, write its id \
-         {1} into the object `{MARKER}` under the prefix"
+        "the object store prefix belongs to node {0}; give each node its own prefix with --payloads. To take over the \
+         prefix from a node that is permanently gone, replace the content of the object `{MARKER}` under it with {1}"
     )]
     Foreign(String, NodeId),
     /// The folder has used a remote tier, and this one has no marker.
-    #[error("the prefix has no object `{MARKER}`, so it does not hold this node's payloads; pass the prefix that the node used before")]
+    #[error(
+        "the object store prefix has no ownership marker (an object named `{MARKER}`); set --payloads to the prefix that \
+         this node used before"
+    )]
     Unmarked,
 }
 
@@ -179,7 +181,7 @@ impl RemoteLink {
 impl Store {
     /// Gives the store its remote tier, before anything reads payloads. The folder needs this remote tier from then on.
     pub async fn attach(&self, objects: Arc<dyn RemoteTier>) -> Result<Offloader, RemoteTierError> {
-        let marked = Mutex::new(Err(RemoteTierError::Failed("the ownership marker has not been read yet".into())));
+        let marked = Mutex::new(Err(RemoteTierError::Failed("the connection to the object store has not been checked yet".into())));
         let link = Arc::new(RemoteLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
         let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().remote.is_none());
         spawn_blocking(move || claiming.claim(me, is_new)).await.map_err(io::Error::other)??;

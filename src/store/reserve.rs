@@ -1,10 +1,10 @@
 //! Handles a full disk (ENOSPC) by keeping some space in reserve.
 //!
-//! The reserve lets deletes, acknowledgements of copies and the database's own bookkeeping continue. When only the
-//! reserve is left:
+//! Even a delete has to write to the disk. The reserve leaves space for deletes and for the node's own bookkeeping.
+//! When only the reserve is left:
 //!
 //! 1. Uploads and messages are refused with status 507. Downloads and deletes still work.
-//! 2. The node accepts no records from other nodes, except deletes of blobs that it already has.
+//! 2. The node accepts no blob updates from other nodes, except deletes of blobs that it already has.
 //! 3. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space is available again.
 
 use std::io;

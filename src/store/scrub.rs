@@ -1,4 +1,4 @@
-//! The scrub detects bit rot: it periodically reads every payload and verifies its hash, at a limited rate.
+//! The scrub detects bit rot: it periodically reads every payload and verifies its hash, under a rate limit.
 //!
 //! 1. A pass of the scrub checks every payload that exists throughout the pass. After a restart of the node, the pass
 //!    resumes from its last saved position.
@@ -97,7 +97,7 @@ impl Scrubber {
     pub async fn run(mut self) {
         loop {
             let Err(error) = self.work().await;
-            tracing::debug!(%error, "the scrub is paused until the store recovers");
+            tracing::debug!(%error, "the scrub (integrity check) is paused until the store recovers");
             sleep(AGAIN).await;
         }
     }
@@ -137,7 +137,7 @@ impl Scrubber {
 
     async fn pass(&mut self) -> Result<(), StoreError> {
         self.keep().await?;
-        tracing::info!("scrub started");
+        tracing::info!("scrub started: checking all stored data for corruption");
         while let Some(hash) = self.store.next_payload(self.scrub.state().behind)? {
             let store = self.store.clone();
             let begun = spawn_blocking(move || store.inspect(hash)).await.map_err(broken)?;
@@ -147,7 +147,7 @@ impl Scrubber {
                 Ok(Inspection::Gone) => {}
                 Ok(Inspection::Begun(steps)) => self.look(steps).await?,
                 // Perhaps the next scrub can open the file.
-                Err(error) => tracing::warn!(%hash, %error, "the scrub cannot open a payload and skips it"),
+                Err(error) => tracing::warn!(%hash, %error, "the scrub (integrity check) skipped a payload that it could not open"),
             }
             {
                 let mut state = self.scrub.state.lock();
@@ -181,7 +181,7 @@ impl Scrubber {
                     return Ok(());
                 }
                 Err(ReadError::Local(error)) => {
-                    tracing::warn!(%error, "the scrub cannot read a payload to its end and skips it");
+                    tracing::warn!(%error, "the scrub (integrity check) skipped a payload after a read error");
                     return Ok(());
                 }
             }

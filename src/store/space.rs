@@ -1,4 +1,5 @@
-//! Enforces the storage limit (`--space`). Replicas that the node must keep come first, and cached copies use the rest.
+//! Enforces the storage limit (`--space`). The replicas assigned to this node have priority, and the cache uses the
+//! remaining space.
 //!
 //! 1. Uploads and transfers reserve space (a `Booking`) before they write. Together, the replicas and the reservations
 //!    never exceed the limit.
@@ -6,8 +7,8 @@
 //!    (`writer/commit/eviction.rs`).
 //! 3. The cache also leaves [`HEADROOM`] bytes free on the disk, so that it never prevents records from being stored.
 //! 4. The local files of payloads that were offloaded to the [remote tier](crate::remote) are evicted too, after the
-//!    cached copies. They are not evicted if the remote tier no longer identifies this node as its owner, because the
-//!    local file may then be the only copy.
+//!    cached copies. This eviction stops if the node no longer owns its prefix in the object store, because a local
+//!    file may then be the only copy.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -65,7 +65,7 @@ macro_rules! tables {
         pub(super) fn put(number: u8, transaction: &WriteTransaction, rows: &mut dyn Iterator<Item = Row>) -> Result<(), Error> {
             match number {
                 $($number => put_into(transaction, $name.definition, rows),)*
-                _ => Err(Error::Corrupted("the journal has a row of an unknown table".to_owned())),
+                _ => Err(Error::Corrupted("the journal refers to an unknown database table".to_owned())),
             }
         }
     };
@@ -267,7 +267,7 @@ pub(super) fn doomed_name(bytes: &[u8; 40]) -> ObjectName {
 
 /// Decodes a value that is stored as JSON.
 pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(bytes).map_err(|error| Error::Corrupted(format!("a row contains invalid JSON: {error}")))
+    serde_json::from_slice(bytes).map_err(|error| Error::Corrupted(format!("a database row contains invalid JSON: {error}")))
 }
 
 /// Encodes a value as JSON, after `head`.

@@ -3,9 +3,9 @@
 //! 1. Memory use is constant: one block is buffered while the previous block is hashed and written on the blocking
 //!    pool.
 //! 2. An upload that fails or is dropped leaves nothing behind.
-//! 3. A record (the blob's metadata) that is written after [`Upload::finish`] is never durable without its payload. A
-//!    small payload is stored in the same commit as the record, or in an earlier commit. A large payload is a file,
-//!    which is synced with fsync before `finish` returns.
+//! 3. After [`Upload::finish`], the caller writes the blob's record (metadata). The record never becomes durable before
+//!    the payload (content). A small payload is stored in the same commit as the record, or in an earlier commit. A
+//!    large payload is a file, which is synced with fsync before `finish` returns.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Snapshot reads (MVCC). A [`View`] merges the database tables with the memtables, which hold the newer commits.
+//! Gives readers a consistent snapshot of the store (multi-version concurrency control, MVCC). A [`View`] merges the
+//! database tables with the memtables, which hold recent commits in memory.
 //!
 //! 1. A view never changes, whatever is committed later.
 //! 2. A committed row is first in the active memtable. During a checkpoint, that memtable is frozen and copied into the
@@ -149,7 +150,7 @@ impl View {
     }
 
     fn stored<K: Key, V: Value>(&self, table: StoreTable<K, V>) -> Result<&ReadOnlyTable<K, V>, Error> {
-        let unknown = || Error::Corrupted("there is no such table".to_owned());
+        let unknown = || Error::Corrupted("a read refers to an unknown database table".to_owned());
         let place = self.open.get(usize::from(table.number)).ok_or_else(unknown)?;
         if place.get().is_none() {
             // The cell was empty, so this succeeds.

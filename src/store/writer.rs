@@ -1,5 +1,5 @@
-//! The single writer thread, which does group commit: it takes a batch of requests from a bounded queue, makes them
-//! durable with one fsync ([`committer`]), and acknowledges them together.
+//! All database writes go through one writer thread, which performs group commit: it takes a batch of requests from a
+//! bounded queue, makes them durable with one fsync ([`committer`]), and acknowledges them together.
 //!
 //! 1. Requests become durable in the order in which they were queued.
 //! 2. After a disk error, the current batch and all later requests fail with that error until the store is reopened. A

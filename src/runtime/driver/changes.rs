@@ -1,7 +1,7 @@
-//! The change feed: publishes the core's changes to subscribed clients.
+//! The change feed: notifies subscribed clients of changes on this node as they happen.
 //!
-//! 1. A change to a record or a holder is published only once it is durable.
-//! 2. Publishing costs nothing without subscribers, and never blocks on one.
+//! 1. A change to a blob's metadata, or to the set of nodes that store the blob, is published only once it is durable.
+//! 2. Publishing costs nothing without subscribers, and never waits for a slow subscriber.
 
 use gossip_cdn_protocol::io::{Event, Fetch, FetchError};
 use gossip_cdn_protocol::wire::Request;

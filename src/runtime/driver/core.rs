@@ -172,7 +172,7 @@ impl Core {
             Message::Command(command, generation, reply) => {
                 let call = ClientCall(self.next_call);
                 if generation.is_some_and(|generation| generation != self.generation) {
-                    let fault = StoreError("the store was reopened during the upload".to_owned());
+                    let fault = StoreError("a storage error interrupted the upload; upload the data again".to_owned());
                     // The client may be gone.
                     reply.send(Reply::Write(Err(WriteError::Store(fault)))).ok();
                     return;
@@ -244,13 +244,13 @@ impl Core {
                 self.event_log.write(&event);
             }
             Output::Stop(fault) => {
-                tracing::debug!(%fault, "the core has stopped");
+                tracing::debug!(%fault, "the protocol core stopped because of a storage error");
                 self.failed = true;
             }
             Output::IdentityTaken(conflict) => {
                 tracing::warn!(
-                    "{conflict}: the data folder was copied or restored from a backup without --restored; this node generates a \
-                        new key and keeps its blobs"
+                    "{conflict}: the data folder was copied or restored from a backup without --restored; generating a \
+                     new key for this node (its blobs are kept)"
                 );
                 self.key_taken = true;
             }

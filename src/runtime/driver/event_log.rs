@@ -1,4 +1,4 @@
-//! Logs the core's events.
+//! Writes the protocol core's events to the log, with a rate limit.
 //!
 //! Untrusted peers can trigger many of these events repeatedly and fill the disk, so logging is rate-limited to
 //! [`MOST`] lines for each kind of event per [`SPAN`].
@@ -32,7 +32,7 @@ impl EventLog {
         match self.count(event) {
             ..=MOST => log(event),
             count if count == MOST + 1 && !is_quiet => {
-                tracing::warn!("too many events like the last one; suppressing them for up to {} s", SPAN.as_secs())
+                tracing::warn!("too many similar log messages; suppressing them for up to {} s", SPAN.as_secs())
             }
             _ => {}
         }
@@ -53,28 +53,35 @@ fn log(event: &Event) {
     match event {
         Event::MemberChanged(id, MemberState::Alive) => tracing::info!(member = %id, "member is alive"),
         Event::MemberChanged(id, MemberState::Left) => tracing::info!(member = %id, "member has left"),
-        Event::MemberChanged(id, MemberState::Forgotten) => tracing::warn!(member = %id, "member is forgotten or expelled"),
+        Event::MemberChanged(id, MemberState::Forgotten) => {
+            tracing::warn!(member = %id, "member was removed from the network (forgotten or expelled)")
+        }
         Event::MemberChanged(id, state) => tracing::warn!(member = %id, "member is {}", state.name()),
-        Event::Conflict(blob) => tracing::info!(%blob, "a blob has concurrent versions; one wins, and the others are kept"),
+        Event::Conflict(blob) => tracing::info!(%blob, "a blob was written concurrently; reads return one version, but all are kept"),
         Event::Misbehaved(sender, kind, what) => tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}"),
-        Event::Refuted(incarnation) => tracing::info!(incarnation, "refuted a report that this node is down"),
-        Event::NoHolder(hash) => tracing::debug!(%hash, "no node that holds a payload is responding; will retry later"),
+        Event::Refuted(incarnation) => tracing::info!(incarnation, "this node was wrongly reported as down and has corrected the report"),
+        Event::NoHolder(hash) => tracing::debug!(%hash, "cannot fetch a payload: no node with a copy responds; will retry"),
         Event::Delivered(place) => tracing::debug!(message = %place.id, index = place.index, "message delivered"),
         Event::HistoryJoined(founding) => tracing::info!(history = %founding.id, founder = %founding.founder, "joined a message history"),
         Event::HistoriesApart(member, founding) => tracing::warn!(
             %member, history = %founding.id,
-            "a member has another message history; run `gossip-cdn adopt-history` on the nodes of one history to move them to the other"
+            "this node and another member have separate message histories; choose the history to keep, and run \
+             `gossip-cdn adopt-history` on the nodes that have the other history"
         ),
         Event::HistoryForked(fork) => tracing::error!(
             member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
-            "the message history has forked: a member's ordered messages differ from this node's; `gossip-cdn doctor` says what to do"
+            "the message history has forked: a member's ordered messages differ from this node's; run `gossip-cdn doctor` for advice"
         ),
-        Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; probing it"),
-        Event::NotTaken(address, why) => tracing::warn!(address, "another node refuses this one: {why}"),
+        Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; checking whether it is down"),
+        Event::NotTaken(address, why) => tracing::warn!(address, "a peer refuses this node: {why}"),
         Event::Expelled => {
-            tracing::error!("this node was expelled from its closed network: all other nodes refuse it, and its copies get no updates");
+            tracing::error!(
+                "this node was expelled from its closed network: other nodes refuse its requests, and its data is no longer updated"
+            );
         }
-        Event::AddressTaken(member, found) => tracing::warn!(%member, %found, "a different node responded at a member's address"),
+        Event::AddressTaken(member, found) => {
+            tracing::warn!(%member, %found, "cannot reach a member: a different node now uses its address")
+        }
     }
 }
 

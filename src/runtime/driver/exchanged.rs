@@ -1,7 +1,8 @@
-//! The recent gossip exchanges between this node and others, for the network map.
+//! Remembers which nodes this node has recently gossiped with, so that the network map can show the traffic.
 //!
-//! 1. An outgoing exchange is counted when its response arrives, an incoming exchange when its request arrives.
-//! 2. Only the latest [`MOST`] are kept, whatever sender ids the requests claim.
+//! 1. An outgoing gossip call is recorded when its response arrives. An incoming call is recorded when its request
+//!    arrives.
+//! 2. Only the latest [`MOST`] calls are kept, so memory is bounded no matter how many nodes call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

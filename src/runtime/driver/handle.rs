@@ -1,4 +1,5 @@
-//! The handle through which the rest of the node calls the core.
+//! [`Handle`] lets the rest of the node call the protocol core, which runs on the driver's thread. Calls go through a
+//! bounded channel, so callers wait when the core is overloaded (backpressure).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +29,7 @@ const MAX_WAITING: usize = 1024;
 
 /// The driver gives no answer: the node is stopping, or its store failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the node is stopping")]
+#[error("the node is stopping, or its storage has failed")]
 pub struct Stopped;
 
 /// How the rest of the node reaches the core.

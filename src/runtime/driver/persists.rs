@@ -2,9 +2,9 @@
 //! write is a `Persist`: a set of changes that is committed atomically.
 //!
 //! 1. Writes go to the writer in the order in which the core requests them, and are reported as durable in that order.
-//! 2. A write that nobody waits for is deferred until an urgent write arrives, for at most [`COMPANY`]. For example,
-//!    the write that records the delivery of one message shares an fsync with the client's next message, instead of
-//!    delaying that message. This batching cuts the latency of a single client by a third.
+//! 2. A write that no caller waits for is delayed by up to [`COMPANY`], so that it can share an fsync with the next
+//!    urgent write (group commit). For example, the delivery of a message is stored together with the client's next
+//!    message. This batching cuts the latency of a single client by a third.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -114,7 +114,7 @@ impl Persists {
         let result = match self.writing.front_mut()?.durable.try_recv() {
             Ok(result) => result,
             Err(TryRecvError::Empty) => return None,
-            Err(TryRecvError::Closed) => Err(StoreError("the writer has stopped".into())),
+            Err(TryRecvError::Closed) => Err(StoreError("the store's writer thread has stopped".into())),
         };
         Some((self.writing.pop_front()?, result))
     }

@@ -1,4 +1,4 @@
-//! Logs when a bootstrap node becomes unreachable and when it recovers, once for each change.
+//! Logs one line when a bootstrap node becomes unreachable, and one when it recovers, instead of a line for each retry.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ impl Registrations {
         match answer {
             Ok(_) => tracing::info!(address, "the bootstrap node is reachable again"),
             Err(CallError::Refused(why)) => tracing::warn!(address, "the bootstrap node refuses this node: {why}"),
-            Err(_) => tracing::warn!(address, "the bootstrap node does not answer; this node keeps retrying, and continues without it"),
+            Err(_) => tracing::warn!(address, "the bootstrap node does not answer; continuing without it and retrying in the background"),
         }
         true
     }

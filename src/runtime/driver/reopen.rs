@@ -1,6 +1,6 @@
-//! Reopens a store that failed.
+//! Reopens the store after a disk error, and retries with exponential backoff until that succeeds.
 //!
-//! 1. The first attempt is immediate. Further attempts back off exponentially, up to [`LONGEST`].
+//! 1. The first attempt is immediate. The delay between further attempts grows up to [`LONGEST`].
 //! 2. No attempt is made while the disk is too full.
 
 use std::time::Duration;

@@ -3,9 +3,9 @@
 //!
 //! 1. A body of up to [`SMALL`] bytes does not count against the budget, so probes and small queries keep working under
 //!    any load.
-//! 2. The further bytes of a larger body count against the budget until the message is answered. The budget is [`MOST`]
-//!    bytes, and one IP address may use at most half of it. When the budget is exhausted, the sender is told to retry
-//!    later.
+//! 2. In a larger body, the remaining bytes count against the budget until the message is answered. The budget is
+//!    [`MOST`] bytes, and one IP address may use at most half of it. When the budget is exhausted, the sender is told
+//!    to retry later (load shedding).
 //! 3. A body that takes longer than [`BULK_CALL`] to arrive is abandoned, because its sender has timed out by then.
 //! 4. Large messages are parsed off the HTTP worker threads, [`READERS`] at a time, so that they do not block other
 //!    requests.
@@ -70,7 +70,7 @@ impl Bodies {
                     return Err(errors::message_too_large(MAX_BODY));
                 }
                 if !share.grow((bytes.len() + piece.len()).saturating_sub(SMALL)) {
-                    return Err(errors::busy("too many large messages are arriving"));
+                    return Err(errors::busy("this node is receiving too many large messages; retry later"));
                 }
                 bytes.extend_from_slice(&piece);
             }

@@ -1,4 +1,4 @@
-//! The error responses of the peer API.
+//! Builds the HTTP error responses that this node sends to other nodes.
 
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::ContentHash;
@@ -31,14 +31,13 @@ pub(super) fn refused(refusal: &Refusal) -> Problem {
 
 /// The caller has not connected with a node's key.
 pub(super) fn no_node() -> Problem {
-    let detail =
-        "Only other nodes may use this route. They connect over TLS with their own keys. Use the command line or the other routes.";
+    let detail = "This route is only for other nodes, which authenticate with mutual TLS. Use the HTTP API or the command line instead.";
     Problem::new(StatusCode::FORBIDDEN, "no-node", detail)
 }
 
 /// A peer's message whose media type is not JSON.
 pub(super) fn not_json() -> Problem {
-    Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "peer messages must be application/json")
+    Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "peer messages must have the Content-Type application/json")
 }
 
 /// A message of a peer of more than `most` bytes.
@@ -53,18 +52,18 @@ pub(super) fn no_message(fault: &dyn std::fmt::Display) -> Problem {
 
 /// A peer asked for a payload that is not here.
 pub(super) fn no_payload(hash: ContentHash) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "no-payload", format!("the payload {hash} is not here"))
+    Problem::new(StatusCode::NOT_FOUND, "no-payload", format!("this node has no copy of payload {hash}"))
 }
 
 /// A peer asked for bytes that the payload does not have, because it believes a record with another size.
 pub(super) fn no_range(offset: u64, end: u64, size: u64) -> Problem {
-    let detail = format!("the range {offset} to {end} is not within the payload of {size} bytes");
+    let detail = format!("the byte range {offset} to {end} is outside the payload, which has {size} bytes");
     Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, "no-such-range", detail)
 }
 
 /// The body of a message came too slowly.
 pub(super) fn stalled() -> Problem {
-    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", "the message arrived too slowly")
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", "the request body arrived too slowly")
 }
 
 /// This node is stopping, or its store fails.

@@ -1,6 +1,8 @@
-//! Rate-limits peer TLS handshakes from unknown addresses in a closed network, to limit the CPU time that outsiders can
-//! consume. A node learns who is calling only at the end of a handshake. By then it has done two thirds of the work of
-//! refusing the call.
+//! Applies a rate limit to TLS handshakes from unknown IP addresses, so that outsiders cannot exhaust the CPU of a node
+//! in a closed network (denial of service).
+//!
+//! The limit is per address because the caller is identified only at the end of the handshake, when most of the CPU
+//! time has already been spent.
 //!
 //! 1. Each address may start [`MOST`] handshakes per [`SPAN`]. Further connections are closed after their TLS hello.
 //! 2. An address from which a member of the network has called is exempt. Otherwise an attacker behind the same NAT or

@@ -1,7 +1,8 @@
-//! Connections to other nodes.
+//! Opens connections to other nodes, authenticated with mutual TLS (mTLS).
 //!
 //! 1. Nothing is sent until mutual TLS has authenticated the expected node.
-//! 2. A connection is identified by the two nodes that it connects, not by an address.
+//! 2. Pooled connections are keyed by the ids of both nodes as well as the address, so a connection is never reused for
+//!    a different node.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tokio_rustls::TlsConnector;
 
 /// Another node than the expected one has answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a different node responded at that address: {0}")]
+#[error("node {0} responded instead of the expected node")]
 pub(super) struct AnotherNode(pub(super) NodeId);
 
 /// The URL of a path at a node. A client keeps connections by this URL up to the path. So it names both ends: `from`,

@@ -109,7 +109,7 @@ impl RunningLan {
             Ok(_) => self.is_failing = false,
             Err(error) => {
                 if !self.is_failing {
-                    tracing::warn!(address = %self.segment.address, "cannot send heartbeats: {error}; the node keeps trying");
+                    tracing::warn!(address = %self.segment.address, "cannot send heartbeats on the local network: {error}; will retry");
                 }
                 self.is_failing = true;
             }
@@ -123,7 +123,7 @@ impl RunningLan {
                 Ok(length) => return self.buffer.iter().take(length).copied().collect(),
                 // One datagram failed, not the socket. The pause lets other tasks run.
                 Err(error) => {
-                    tracing::debug!(%error, "cannot receive a datagram");
+                    tracing::debug!(%error, "cannot receive a heartbeat from the local network");
                     tokio::time::sleep(gossip_cdn_protocol::membership::lan::INTERVAL).await;
                 }
             }

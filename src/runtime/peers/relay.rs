@@ -51,7 +51,7 @@ impl Relay {
             let encoded = match self.ask(holder, &groups, turn + 1 == self.holders.len()).await {
                 Ok(encoded) => encoded,
                 Err(fault) => {
-                    tracing::debug!(holder = %holder.id, "a holder did not send a part of a payload: {fault:?}");
+                    tracing::debug!(holder = %holder.id, "cannot fetch part of a payload from a peer: {fault:?}");
                     continue;
                 }
             };

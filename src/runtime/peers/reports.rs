@@ -1,10 +1,10 @@
-//! Status reports of other nodes, fetched on demand when a client views the network.
+//! Fetches status reports from other nodes on demand, when a client views the network.
 //!
 //! A report is a summary of a node's `/status`. Reports are not gossiped. This keeps the gossip messages of an idle
 //! network small, and nodes are polled only while someone is watching.
 //!
-//! 1. However many clients are watching, at most one polling round starts per `PAUSE`. A round polls at most `AT_ONCE`
-//!    members, least recently polled first, and times out after `TIMEOUT`.
+//! 1. Polling has a rate limit: at most one round starts per `PAUSE`, no matter how many clients are watching. A round
+//!    polls at most `AT_ONCE` members, least recently polled first, and times out after `TIMEOUT`.
 //! 2. A report contains only numbers and short identifiers. It is accepted only from the member that it describes.
 //! 3. Reports of nodes that are no longer members are dropped.
 

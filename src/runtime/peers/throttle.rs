@@ -1,7 +1,9 @@
-//! Limits the combined bandwidth of all repair transfers to the repair rate.
+//! Applies a rate limit (the repair rate) to the combined bandwidth of all repairs, which are the background downloads
+//! that restore missing replicas.
 //!
-//! This is a leaky bucket. A transfer waits until the bucket is empty, then adds the time that its next part would take
-//! at that rate. A burst is therefore at most one part, and no connection is held during a pause.
+//! The limiter is a leaky bucket. A download requests one part of a file at a time. Before each request, it waits until
+//! the bucket is empty and then adds the part to the bucket. So a burst is at most one part, and no connection is held
+//! while a download waits.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! Downloads payloads from holders (peers that have them) into the store. The protocol core decides what to fetch from
-//! whom. A transfer is the download from one holder.
+//! Downloads payloads (blob contents) from other nodes into the store. A *holder* is a node that has the payload, and a
+//! *transfer* is a download from one holder. The protocol core decides what to fetch from which holder.
 //!
-//! A large payload is fetched in parts. Each part arrives with the hashes that prove it (Bao encoding), and every group
-//! of 16 KiB is verified before it is written. Several transfers may fetch one payload, each from a different holder.
-//! The store assigns the parts to the transfers, so that no byte is requested twice. If a holder fails, the rest of its
+//! A large payload is fetched in parts. Each part arrives with its Merkle proof (Bao encoding), and every group of 16
+//! KiB is verified before it is written. Several transfers may fetch one payload, each from a different holder. The
+//! store assigns the parts to the transfers, so that no byte is requested twice. If a holder fails, the rest of its
 //! part goes to the other running transfers, or waits for a new transfer. Small payloads are batched in one response,
 //! and each is verified as a whole.
 //!
@@ -11,8 +11,8 @@
 //! holder, and is logged periodically rather than each time.
 //!
 //! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A background repair pauses
-//! between its parts to keep to the repair rate ([`Throttle`]). The core lifts this limit when, for example, a client
-//! needs the payload.
+//! between its parts to stay within its rate limit ([`Throttle`]). The core lifts this limit when, for example, a
+//! client needs the payload.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -145,7 +145,7 @@ impl TransferWorker {
                     Some((fetch, _, done)) if !self.has_room(&fetch) => {
                         if said.is_none_or(|said: Instant| said.elapsed() > SAID) {
                             said = Some(Instant::now());
-                            tracing::warn!("no disk space for payloads of other nodes: fetching resumes when there is room (--space, --reserve)");
+                            tracing::warn!("not enough disk space to fetch data from peers; free space, or check --space and --reserve");
                         }
                         drop(done.send(refused(&fetch)));
                     }
@@ -223,7 +223,7 @@ where
     }
     match timeout_at(pace.deadline.min(now + IDLE), body.next()).await.map_err(|_| FetchError::Unreachable)? {
         Some(Err(fault)) => {
-            tracing::debug!("a transfer was interrupted: {fault}");
+            tracing::debug!("a download from another node was interrupted: {fault}");
             Ok(None)
         }
         Some(Ok(piece)) => {
@@ -329,7 +329,7 @@ async fn fetch_part(
 }
 
 fn local(missing: &Missing, fault: &dyn std::fmt::Display) -> FetchError {
-    tracing::error!(hash = %missing.hash, "cannot store a payload: {fault}");
+    tracing::error!(hash = %missing.hash, "cannot store a payload from another node: {fault}");
     FetchError::Local
 }
 
@@ -372,7 +372,7 @@ async fn fetch_small(client: &Client, store: &Store, head: &Envelope<()>, holder
             Some(Some(bytes)) => store.put_verified(*hash, bytes).await.map_err(|fault| match fault {
                 PutError::WrongBytes => FetchError::WrongBytes,
                 fault @ (PutError::TooLarge | PutError::Incomplete | PutError::Local(_) | PutError::Store(_)) => {
-                    tracing::error!(%hash, "cannot store a payload: {fault}");
+                    tracing::error!(%hash, "cannot store a payload from another node: {fault}");
                     FetchError::Local
                 }
             }),

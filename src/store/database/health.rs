@@ -1,6 +1,6 @@
 //! Tracks whether the store is healthy or degraded (read-only after a disk error), and why.
 //!
-//! 1. Only the first error is recorded and logged. Later errors are ignored until the store has recovered.
+//! Only the first error is recorded and logged. Later errors are ignored until the store has recovered.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +47,7 @@ impl Health {
         self.degraded.send_if_modified(|known| {
             let is_first = known.is_none();
             if is_first {
-                tracing::error!("the store is degraded: {}; reads still work, but writes fail until it is reopened", degraded.why);
+                tracing::error!("the store is degraded to read-only: {}; the node will try to reopen the store", degraded.why);
                 self.errors.fetch_add(1, Ordering::Relaxed);
                 *known = Some(degraded);
             }

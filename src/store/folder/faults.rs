@@ -8,7 +8,7 @@ pub(crate) use planned::Plan;
 
 /// An operation that is about to be done to a file.
 #[derive(Debug, Clone, Copy)]
-#[cfg_attr(not(test), expect(dead_code, reason = "only a test looks at what is written"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "only tests read the fields"))]
 pub(crate) enum Operation<'a> {
     Read,
     Resize,
@@ -27,7 +27,7 @@ pub(crate) struct Faults {
 impl Faults {
     /// Called before every operation. An error stands for the answer of the disk.
     #[cfg(not(test))]
-    #[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "a test has something to say")]
+    #[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "the signature must match the test version")]
     pub(crate) fn inject(&self, _: &File, _: Operation<'_>) -> io::Result<()> {
         Ok(())
     }

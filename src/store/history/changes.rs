@@ -1,4 +1,4 @@
-//! Applies the changes of a commit to the stored message history (the replicated message log).
+//! Writes changes to the message history (the replicated message log) as part of a commit.
 //!
 //! 1. Slots (positions of the Paxos log) are decided in order and without gaps, and messages are delivered in the same
 //!    way. A change that breaks this rule fails the whole commit, and the store is degraded (read-only) until it is
@@ -6,8 +6,9 @@
 //! 2. A node may accept messages from clients before it belongs to any history. These messages are stored under the nil
 //!    UUID as their history id. When the node joins its first history, the commit with [`HistoryChange::Join`] removes
 //!    these rows and stores the messages again under the real id.
-//! 3. A conditional write that is still undecided has no record that refers to its payload. So its stored message
-//!    protects the payload from garbage collection, as long as the node stays in the same history.
+//! 3. A conditional write (compare-and-swap) is sent as a message, and creates a blob version only after Paxos has
+//!    decided it. Until then, the stored message protects the uploaded content from garbage collection, unless the node
+//!    switches to another history.
 
 use std::collections::BTreeMap;
 
@@ -161,7 +162,7 @@ impl Changing {
     /// Decides a slot, which must be the next one.
     fn decide(&mut self, rows: &mut Changes, slot: u64, batch: &Batch, epoch: &Epoch) -> Result<(), Error> {
         if slot != self.state.decided + 1 {
-            return Err(damaged("a slot is decided out of order"));
+            return Err(damaged("a log slot was decided out of order"));
         }
         (self.state.decided, self.state.epoch) = (slot, Some(epoch.clone()));
         let (key, row) = (rows::at(self.id, slot), rows::slot_row(batch, None));
@@ -183,7 +184,7 @@ impl Changing {
             None => rows.get(tables::LAST, &rows::line(self.id, origin, channel))?.map_or(0, |row| row.value()),
         };
         if place.index != self.state.index + 1 || place.id != message.id || !message.follows(last) {
-            return Err(damaged("a message is delivered out of order"));
+            return Err(damaged("a message was delivered out of order"));
         }
         let standing = match place.order {
             Some(order) => Standing::InSlot(self.entry(rows, place.index, order.slot, message)? as u64),
@@ -209,7 +210,7 @@ impl Changing {
             Some(at) => at,
             None => {
                 let row = rows.get(tables::SLOTS, &key)?.filter(|_| slot <= self.state.decided);
-                let row = row.ok_or_else(|| damaged("a message is delivered from a slot that is not decided"))?;
+                let row = row.ok_or_else(|| damaged("a message was delivered from an undecided log slot"))?;
                 Slot { number: slot, batch: rows::batch_of(row.value())?, passed: 0 }
             }
         };
@@ -218,7 +219,7 @@ impl Changing {
         }
         let is_it = |entry: &Entry| matches!(entry, Entry::Message(said) if said == message);
         let entry = at.batch.entries.iter().skip(at.passed).position(is_it).map(|entry| at.passed + entry);
-        let entry = entry.ok_or_else(|| damaged("a delivered message is not in its slot"))?;
+        let entry = entry.ok_or_else(|| damaged("a delivered message is missing from its log slot"))?;
         at.passed = entry + 1;
         self.at = Some(at);
         Ok(entry)

@@ -181,7 +181,7 @@ fn read_batch(rest: &mut Rest<'_>) -> Result<Batch, Error> {
     let entries = (0..rest.number()?).map(|_| match rest.array()? {
         [MESSAGE] => Ok(Entry::Message(read_message(rest)?)),
         [EPOCH] => Ok(Entry::Epoch(read_epoch(rest)?)),
-        [_] => Err(damaged("a batch has an entry of an unknown kind")),
+        [_] => Err(damaged("a log slot contains an entry of an unknown type")),
     });
     Ok(Batch::of(entries.collect::<Result<_, Error>>()?))
 }
@@ -233,7 +233,7 @@ fn read_line(rest: &mut Rest<'_>) -> Result<(NodeId, Channel), Error> {
     match rest.array()? {
         [CAUSAL] => Ok((origin, Channel::Causal)),
         [ORDERED] => Ok((origin, Channel::Ordered)),
-        [_] => Err(damaged("a row names an unknown channel")),
+        [_] => Err(damaged("a stored message has an unknown channel")),
     }
 }
 
@@ -280,7 +280,7 @@ fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
             let length = usize::try_from(rest.number()?).map_err(|_| damaged("a message body is truncated"))?;
             Body::Base64(rest.take(length)?.to_vec())
         }
-        [_] => return Err(damaged("a message has a body of an unknown kind")),
+        [_] => return Err(damaged("a stored message has an unknown body type")),
     };
     Ok(Message { id, frontier: Frontier { slot, newest }, media_type, body, sent: WallTime(rest.number()?) })
 }

@@ -1,6 +1,7 @@
-//! Tracks partly received payloads: their running transfers, their readers, and partial files from before a restart.
+//! Tracks partly downloaded payloads, so that an interrupted download can resume, even after a restart.
 //!
-//! 1. Each payload has one [`Arrival`], shared by all its transfers and readers.
+//! 1. Each payload has one [`Arrival`], shared by all its transfers and readers, so concurrent requests use the same
+//!    download (request coalescing).
 //! 2. Verified bytes stay in `partial/` as long as the node still needs the payload. The files are open while a
 //!    transfer uses them. Without a transfer, they stay open only for the [`MAX_KEPT`] most recently used payloads. A
 //!    transfer that received nothing leaves no files.
@@ -193,7 +194,7 @@ impl Arrivals {
             return Ok(Some(arrival));
         }
         if state.transfers > 0 {
-            return Err(StoreError(format!("payload {hash} is already being transferred with a different size")));
+            return Err(StoreError(format!("another transfer of payload {hash} is running and expects a different size")));
         }
         arrival.discard(&state);
         drop(state);
@@ -213,7 +214,7 @@ impl Arrivals {
             let here = Tree { hash, size, outboard: &outboard.file }.verified(&data.file)?;
             Ok::<_, std::io::Error>(Arrival::new(hash, size, (data, outboard), here))
         };
-        read().inspect_err(|error| tracing::warn!(%hash, %error, "cannot read a partly transferred payload; it will be fetched again")).ok()
+        read().inspect_err(|error| tracing::warn!(%hash, %error, "cannot resume a partial download; restarting it from the beginning")).ok()
     }
 
     /// Ends a transfer. If it was the last one, the arrival is kept only if that saves a later transfer something.

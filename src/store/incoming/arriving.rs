@@ -16,7 +16,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// No bytes came for a long while, or the transfers were given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the transfer stalled")]
+#[error("the download from another node stalled")]
 pub struct Stalled;
 
 /// A reader of a large payload while it arrives.

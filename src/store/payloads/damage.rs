@@ -1,4 +1,4 @@
-//! Tracks corrupt (damaged) copies of payloads, from their detection until the next commit removes them.
+//! Quarantines corrupt copies of payloads (bit rot) until the next commit removes them.
 //!
 //! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as missing.
 //! 2. Before the store's writer removes the copy, it checks that the reported copy is still the stored copy

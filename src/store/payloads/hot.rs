@@ -1,7 +1,7 @@
 //! An in-memory cache of frequently read payloads.
 //!
-//! Looking up, opening, reading and closing a file take a quarter of the time of a 64 KiB download. Serving the payload
-//! from memory avoids these steps.
+//! File access accounts for a quarter of the time of a 64 KiB download. Serving the payload from memory saves that
+//! time.
 //!
 //! 1. Payloads are content-addressed, so entries never need invalidation. Bytes are verified when they enter the cache,
 //!    because the scrub (the periodic check for bit rot) does not check memory.

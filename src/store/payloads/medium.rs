@@ -1,4 +1,4 @@
-//! The source from which a large payload is read: a local file, or an object in the remote tier.
+//! Provides one interface for reading a large payload, whether it is a local file or in an external object store.
 
 use std::fs::File;
 use std::io;

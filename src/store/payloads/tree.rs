@@ -1,5 +1,4 @@
-//! The BLAKE3 Merkle tree of a payload. This module builds the tree during an upload, and verifies byte ranges against
-//! it.
+//! Builds the BLAKE3 Merkle tree of a payload during an upload, and verifies byte ranges against that tree.
 //!
 //! The tree is stored in a separate file, the *outboard*, in the format of the bao-tree crate: leaves are groups of 16
 //! KiB, and each inner node is stored as the hashes of its two children, in post-order, without a length prefix.
@@ -79,7 +78,9 @@ impl<W: Write> TreeHasher<W> {
 
     /// Takes the two rightmost subtrees and writes their hashes to the outboard.
     fn pair(&mut self) -> io::Result<(ChainingValue, ChainingValue)> {
-        let (Some(right), Some(left)) = (self.stack.pop(), self.stack.pop()) else { unreachable!("a merge needs two subtrees") };
+        let (Some(right), Some(left)) = (self.stack.pop(), self.stack.pop()) else {
+            unreachable!("the stack holds at least two subtrees before a merge")
+        };
         self.outboard.write_all(&left)?;
         self.outboard.write_all(&right)?;
         Ok((left, right))

@@ -1,8 +1,8 @@
 //! Remembers which payloads have been verified against their hash since startup, so that they are hashed only once.
 //!
-//! New payloads are verified as they are uploaded or received. Payloads from before the startup are verified when they
-//! are first read: small payloads as a whole, and large payloads in groups of 16 KiB. So a range request hashes only
-//! the groups that it touches.
+//! New payloads are verified as they are uploaded or received. Payloads that were already on disk at startup are
+//! verified when they are first read: small payloads as a whole, and large payloads in groups of 16 KiB. So a range
+//! request hashes only the groups that it touches.
 //!
 //! 1. A payload or group counts as verified only if its bytes have matched their hash since startup.
 //! 2. Memory is bounded. Evicting an entry only causes another verification.

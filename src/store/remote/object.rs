@@ -1,4 +1,5 @@
-//! Reads an object in the remote tier like a file, using range requests with read-ahead. The caller verifies the bytes.
+//! Reads an object in the external object store as if it were a file, using range requests with read-ahead. The caller
+//! verifies the bytes.
 
 use std::io;
 use std::ops::Range;
@@ -34,8 +35,9 @@ impl Shared {
             return Ok(None);
         }
         let Some(serial) = reading(|| Ok(self.view()?.get(tables::OFFLOADED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
-        let link =
-            Arc::clone(self.remote.get().ok_or_else(|| StoreError("the payload is in an object store that is not configured".to_owned()))?);
+        let link = Arc::clone(
+            self.remote.get().ok_or_else(|| StoreError("the payload is in an object store, but --payloads is not set".to_owned()))?,
+        );
         let (me, name) = (self.identity.lock().id, ObjectName { hash, serial });
         Ok(Some(Arc::new(RemoteObject { link, me, name, size, window: Mutex::default() })))
     }
@@ -56,7 +58,7 @@ impl RemoteObject {
         let (remote, name) = (self.link.usable(self.me).map_err(io::Error::other)?, self.name.to_string());
         let why = match remote.read(&name, range.clone()) {
             Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
-            Ok(_) => "the response has the wrong length".to_owned(),
+            Ok(_) => "the object store returned the wrong number of bytes".to_owned(),
             Err(error) => error.to_string(),
         };
         // A missing bucket or a confused proxy says "not found" too, but then also of the marker.

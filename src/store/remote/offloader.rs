@@ -1,5 +1,6 @@
-//! The offloader is the background task of the remote tier. It uploads files, recalls them to the local disk, deletes
-//! objects, and checks the ownership marker.
+//! The offloader is a background task that moves payload files between the local disk and the external object store
+//! (the remote tier). It also deletes unused objects, and checks that this node still owns its prefix in the object
+//! store.
 //!
 //! Its upload and delete queues are database tables, so it resumes after a crash. Every step is idempotent.
 
@@ -109,7 +110,7 @@ impl Offloader {
             let (file, size) = (&steps.reading, steps.reading.size());
             remote.write(&key, size, &|range| checked(file, range))?;
             let is_there = remote.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
-            if is_there { Ok(true) } else { Err(io::Error::other("an uploaded object differs from the local file when it is read back")) }
+            if is_there { Ok(true) } else { Err(io::Error::other("the object store returned different data than was uploaded")) }
         });
         if is_sent.await? { self.store.change_remote(RemoteChange::Sent(name)).await } else { Ok(()) }
     }

@@ -1,4 +1,5 @@
-//! The store's operations for the scrub: find the next payload, verify it, and save the progress.
+//! Implements the steps of the scrub (the periodic check for bit rot): find the next payload, verify its hash, and save
+//! the progress.
 //!
 //! 1. Every byte is read and hashed, even if it was verified before.
 //! 2. The saved progress survives a restart of the node.
@@ -112,7 +113,7 @@ impl Store {
                     shared.note_damage(hash, Evidence::Object(object.name));
                     return Ok(Inspection::Damaged);
                 }
-                Err(error) => return Err(StoreError(format!("cannot read the object of payload {hash}: {error}"))),
+                Err(error) => return Err(StoreError(format!("cannot read payload {hash} from the object store: {error}"))),
             }
         }
         reading.groups = Arc::new(Groups::new(reading.size()));

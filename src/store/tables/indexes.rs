@@ -1,4 +1,4 @@
-//! The secondary indexes for listing and searching blobs, and how they are updated when a record changes.
+//! Maintains the secondary indexes that are used to list and search blobs.
 //!
 //! 1. A blob that is not deleted is indexed by time, by name and by GUID, according to its current version. A deleted
 //!    blob is in the index of tombstones. An object in a bucket is in the index of objects instead of the first three

@@ -1,10 +1,11 @@
-//! Detects and removes corrupt rows in the table of records.
+//! Uses checksums to detect corrupt records (blob metadata) in the database, and removes those records.
 //!
 //! A row starts with a hash of the record's versions, and its key starts with a hash of the blob's GUID. These hashes
 //! serve as checksums. They cover everything except the SHA-256 digest of the payload.
 //!
-//! At startup, all rows are checked before anything is served. The same pass computes the summary (the hashes of the
-//! record set that anti-entropy compares). The summary is never stored, so a crash cannot leave it out of date.
+//! At startup, all rows are checked before anything is served. The same pass computes the *summary*, a digest of all
+//! records that nodes compare to find differences (anti-entropy). The summary is never stored, so a crash cannot leave
+//! it out of date.
 //!
 //! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. The
 //!    record's payloads stay on disk, so they need not be fetched again.

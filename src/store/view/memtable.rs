@@ -1,4 +1,5 @@
-//! The memtable: an in-memory copy of the rows that are in the journal but not yet checkpointed into the tables.
+//! The memtable holds recently committed rows in memory, until a checkpoint copies them into the database tables. Until
+//! then, their only copy on disk is in the journal (the write-ahead log).
 //!
 //! As in LevelDB, it is a skip list in which each row carries its commit number, and the newest row of a key sorts
 //! first. So a reader keeps a consistent snapshot while later commits are added, and neither side takes a lock.

@@ -34,7 +34,7 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     /// Begins to put all journal records before `until` into the tables.
-    #[expect(clippy::disallowed_methods, reason = "it ends before the writer, which the app made a thread for")]
+    #[expect(clippy::disallowed_methods, reason = "the writer thread joins this thread before it exits")]
     pub(crate) fn begin(shared: &Arc<Shared>, until: u64) -> Result<Self, Error> {
         // Do this here, between two batches: the next batch must not write into the frozen memtable.
         let (shared, rows) = (Arc::clone(shared), shared.recent.freeze(until));

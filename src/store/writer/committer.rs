@@ -71,7 +71,7 @@ impl Committer {
     /// Stops writing after an error. The last commit can still be read.
     pub(crate) fn fail(&mut self, error: &Error) {
         if let Err(error) = self.await_checkpoint() {
-            tracing::debug!(%error, "the running checkpoint failed too");
+            tracing::debug!(%error, "the background checkpoint also failed after the write error");
         }
         let shared = &self.shared;
         shared.database.health().degrade(Degraded::of(error));

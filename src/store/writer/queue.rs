@@ -176,7 +176,7 @@ impl Queue {
     pub(crate) async fn ask(&self, request: impl FnOnce(Reply) -> Request) -> Result<(), StoreError> {
         let (reply, done) = oneshot::channel();
         self.send(request(reply)).await?;
-        done.await.unwrap_or_else(|_| Err(StoreError("the writer thread has stopped".to_owned())))
+        done.await.unwrap_or_else(|_| Err(StoreError("the store's writer thread has stopped".to_owned())))
     }
 
     /// Wakes the writer. A full queue needs no wake-up: its next batch looks at everything anyway.
@@ -184,7 +184,7 @@ impl Queue {
         if let Some(sender) = self.sender()
             && let Err(TrySendError::Closed(_)) = sender.try_send(Request::Wake)
         {
-            tracing::trace!("a payload was still in use when the writer stopped; it will be garbage-collected at the next start");
+            tracing::trace!("the store is closed; garbage collection of an unused payload is postponed until the next start");
         }
     }
 
@@ -209,6 +209,6 @@ pub(crate) fn answer(request: Request, result: Result<(), StoreError>) {
     if let Some(reply) = request.reply()
         && reply.send(result).is_err()
     {
-        tracing::trace!("the caller stopped waiting for this commit");
+        tracing::trace!("cannot report the result of a write: the caller is no longer waiting");
     }
 }

@@ -261,5 +261,5 @@ fn a_caller_speaks_for_itself_alone_and_needs_a_key() {
     assert_eq!(fake.post(&node, "members", &message).status, 200, "the key tells who it is, not the message");
     let own = fake.envelope(json!({"members": [], "full": false})).to_string();
     let plain = node.post_with("/gossip/members", &[("content-type", "application/json")], own.as_bytes());
-    assert!(plain.problem(403).contains("Only other nodes"));
+    assert!(plain.problem(403).contains("only for other nodes"));
 }

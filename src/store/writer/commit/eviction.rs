@@ -2,8 +2,8 @@
 //!
 //! It uses the CLOCK (second chance) algorithm, an approximation of LRU. A cursor (the clock's hand) cycles through the
 //! cached payloads in hash order. It evicts each payload that it reaches, unless a client has read the payload since
-//! the cursor last passed it. The read that first fetched a payload does not count, so a client that scans everything
-//! evicts few popular payloads.
+//! the cursor last passed it. The read that brought a payload into the cache does not count, so a one-time scan evicts
+//! few popular payloads (scan resistance).
 
 use std::ops::Bound;
 

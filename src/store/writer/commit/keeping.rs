@@ -1,5 +1,5 @@
-//! Applies placement decisions to local copies: turns a kept replica into an evictable cached copy, or the reverse. The
-//! rules are in [`gossip_cdn_protocol::model::keeping`].
+//! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica placement changes. Only
+//! cached copies can be evicted. The rules are in [`gossip_cdn_protocol::model::keeping`].
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::keeping::KeepingChange;

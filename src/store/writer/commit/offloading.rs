@@ -1,5 +1,5 @@
-//! Updates the tables that track which payloads are in the [remote tier](crate::remote), the external object store
-//! behind the disk. Without a remote tier, this module does nothing.
+//! Records in the database which payloads have been offloaded to the external object store (the [remote
+//! tier](crate::remote)). Without a remote tier, this module does nothing.
 //!
 //! 1. Every payload file that the node keeps as a replica, rather than as cache, is either queued for upload or already
 //!    offloaded. The exception is files from before the remote tier was configured, which the background task
@@ -112,7 +112,7 @@ impl Batch<'_> {
             return if self.pins.condemn_files(hash) { self.shed(hash).map(|()| true) } else { Ok(true) };
         }
         let (name, has_file) = (ObjectName { hash, serial }, !self.is_only_offloaded(hash)?);
-        tracing::error!(%name, "an object in the object store is missing or corrupt; the node stops using it, but does not delete it");
+        tracing::error!(%name, "an object in the object store is missing or corrupt; the node will neither use nor delete it");
         self.withdraw(hash, size)?;
         // The error may lie in the tree on the disk. Then an operator can still upload the object again.
         self.undoom(name)?;
