@@ -74,7 +74,7 @@ fn more_forks_than_a_record_holds_leave_the_same_record_everywhere() {
 fn a_guest_that_asks_for_ever_more_gets_its_allowance() {
     let mut world = beset(1, 0);
     for _ in 0..10_000 {
-        world.send_as_puppet(0, Request::Snapshot(SnapshotRequest { first: 0, last: 255, after: None }));
+        world.send_as_adversary(0, Request::Snapshot(SnapshotRequest { first: 0, last: 255, after: None }));
         world.run_for(SECOND / 1000);
     }
     // Fifty a second, and two seconds in advance.

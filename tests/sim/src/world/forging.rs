@@ -2,7 +2,7 @@
 //!
 //! 1. Its hosts tell the lies of [`super::lying`], change their messages at random as in [`crate::hostile`], send wrong
 //!    bytes, and leave requests unanswered.
-//! 2. It has one more node, the **puppet**, which runs no core and sends whatever the guest's keys can sign: claims,
+//! 2. It has one more node, the **adversary**, which runs no core and sends whatever the guest's keys can sign: claims,
 //!    suspicions, versions, acks and parts of the history. It knows the state of its victim.
 //! 3. It also makes versions that do count, of **wild** blobs: its own and common ones. It gives each victim other ones
 //!    under the same names. The checker does not follow them, but honest hosts must end with the same.
@@ -32,7 +32,7 @@ use crate::client::{Wish, size_of};
 use crate::faults::FaultKind;
 use crate::hostile::Liar;
 
-/// The address to which the guest tries to move others, and at which the puppet does not answer.
+/// The address that the guest forges for other nodes. The adversary claims it too, but never answers there.
 pub(super) const FORGED_ADDRESS: &str = "http://forged:7700";
 /// Milliseconds.
 const YEAR: u64 = 365 * 86_400_000;
@@ -40,7 +40,7 @@ const YEAR: u64 = 365 * 86_400_000;
 /// The keys of the hostile guest.
 #[derive(Debug)]
 pub(super) struct Forger {
-    pub(super) puppet: Member,
+    pub(super) adversary: Member,
     credentials: Credentials,
     key: OwnerKey,
     liar: Liar,
@@ -57,8 +57,8 @@ fn node_of(owner: &OwnerKey, rng: &mut ChaCha8Rng) -> (Member, Credentials) {
 
 impl Forger {
     pub(super) fn new(key: OwnerKey, rng: &mut ChaCha8Rng) -> Self {
-        let (puppet, credentials) = node_of(&key, rng);
-        Self { puppet, credentials, key, liar: Liar::default() }
+        let (adversary, credentials) = node_of(&key, rng);
+        Self { adversary, credentials, key, liar: Liar::default() }
     }
 
     /// A false claim about an honest member, or one about a node or a right that does not exist.
@@ -76,13 +76,13 @@ impl Forger {
             _ => {
                 let mut promoted = self.credentials.clone();
                 promoted.node.admission.charter.iter_mut().for_each(|charter| charter.guest.votes = true);
-                promoted.sign_claim(Member { incarnation: later, ..self.puppet.clone() })
+                promoted.sign_claim(Member { incarnation: later, ..self.adversary.clone() })
             }
         }
     }
 
-    /// A version in the name of `origin` that covers `clock`, signed by the puppet. It is a tombstone, or names bytes
-    /// that a client may upload, with a false size.
+    /// A version in the name of `origin` that covers `clock`, signed by the adversary. It is a tombstone, or refers to
+    /// bytes that a client may upload, with a false size.
     fn version(&self, blob: BlobId, origin: NodeId, stamp: Stamp, mut clock: VectorClock, rng: &mut ChaCha8Rng) -> Version {
         let stamp = stamp.max(Stamp(clock.greatest().0 + 1));
         clock.include(origin, stamp);
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// The puppet sends a forgery to an honest host, and schedules the next.
+    /// The adversary sends a forgery to an honest host, and schedules the next.
     pub(super) fn forge(&mut self) {
         let next = self.now + self.rng.random_range(0..SECOND / 2);
         self.at(next, Event::Forge);
@@ -127,21 +127,21 @@ impl World {
             5 if !self.healing => self.forge_conditional(victim),
             _ => self.forge_history(victim),
         };
-        request.into_iter().for_each(|request| self.send_as_puppet(victim, request));
+        request.into_iter().for_each(|request| self.send_as_adversary(victim, request));
     }
 
-    /// The puppet gives a host so many concurrent versions of one wild blob.
+    /// The adversary gives a host so many concurrent versions of one wild blob.
     pub fn fork_at(&mut self, victim: usize, count: usize) {
-        self.forge_wild(victim, count).into_iter().for_each(|request| self.send_as_puppet(victim, request));
+        self.forge_wild(victim, count).into_iter().for_each(|request| self.send_as_adversary(victim, request));
     }
 
-    /// The puppet sends a request, after its claim if the host does not know it.
-    pub fn send_as_puppet(&mut self, victim: usize, request: Request) {
-        let Some(puppet) = self.forger.as_ref().map(|forger| forger.puppet.clone()) else { return };
-        if self.hosts[victim].core.as_ref().is_some_and(|core| !core.admits(puppet.id)) {
-            self.send_as(puppet.id, victim, Request::Members(MembersRequest { members: vec![puppet.clone()], full: false }));
+    /// The adversary sends a request, after its claim if the host does not know it.
+    pub fn send_as_adversary(&mut self, victim: usize, request: Request) {
+        let Some(adversary) = self.forger.as_ref().map(|forger| forger.adversary.clone()) else { return };
+        if self.hosts[victim].core.as_ref().is_some_and(|core| !core.admits(adversary.id)) {
+            self.send_as(adversary.id, victim, Request::Members(MembersRequest { members: vec![adversary.clone()], full: false }));
         }
-        self.send_as(puppet.id, victim, request);
+        self.send_as(adversary.id, victim, request);
     }
 
     /// All nodes of the guest say at once that they have what a host has asked one of them to keep.
@@ -149,7 +149,7 @@ impl World {
         let request = Request::Acks(Acks { acks: acks.to_vec() });
         let keys: Vec<NodeId> = self.hosts.iter().filter(|host| host.is_hostile()).map(|host| host.key_id).collect();
         keys.into_iter().for_each(|key| self.send_as(key, victim, request.clone()));
-        self.send_as_puppet(victim, request);
+        self.send_as_adversary(victim, request);
     }
 
     fn send_as(&mut self, sender: NodeId, to: usize, body: Request) {
@@ -183,7 +183,7 @@ impl World {
             (0, Some(real)) => (unused, real),
             (1, Some(real)) => (blob, Version { more: real.more, ..forger.version(blob, real.origin, stamp, real.clock, &mut self.rng) }),
             (2, _) => (blob, forger.version(blob, honest, stamp, held.join(), &mut self.rng)),
-            _ => (blob, forger.version(blob, forger.puppet.id, stamp, held.join(), &mut self.rng)),
+            _ => (blob, forger.version(blob, forger.adversary.id, stamp, held.join(), &mut self.rng)),
         };
         Some(rumor(id, vec![version]))
     }
@@ -197,7 +197,7 @@ impl World {
         let forger = self.forger.as_ref()?;
         let fork = |_| {
             let seen = if is_single { self.hosts[victim].id } else { NodeId(Uuid::from_u128(self.rng.random())) };
-            forger.version(blob, forger.puppet.id, stamp, VectorClock::from_iter([(seen, Stamp(1))]), &mut self.rng)
+            forger.version(blob, forger.adversary.id, stamp, VectorClock::from_iter([(seen, Stamp(1))]), &mut self.rng)
         };
         Some(rumor(blob, (0..count).map(fork).collect()))
     }
@@ -216,10 +216,10 @@ impl World {
             0 => return Some(rumor(blob, vec![version])),
             1 => {}
             2 => write.sign(honest, &forger.credentials),
-            3 => write.sign(Member { proof: honest.proof, ..forger.puppet.clone() }, &forger.credentials),
-            _ => write.sign(forger.puppet.clone(), &forger.credentials),
+            3 => write.sign(Member { proof: honest.proof, ..forger.adversary.clone() }, &forger.credentials),
+            _ => write.sign(forger.adversary.clone(), &forger.credentials),
         }
-        let (replica, origin) = (self.hosts[victim].core.as_ref()?.history(), forger.puppet.id);
+        let (replica, origin) = (self.hosts[victim].core.as_ref()?.history(), forger.adversary.id);
         let id = (1..).map(|sequence| MessageId { origin, channel: Channel::Ordered, sequence }).find(|id| !replica.is_delivered(*id))?;
         let message =
             Message { id, frontier: Frontier::default(), media_type: INTERNAL_MEDIA_TYPE.into(), body: write.body(), sent: WallTime(1) };
@@ -236,7 +236,7 @@ impl World {
 
     /// Slots, epochs, ballots and messages of others; or a message of its own, under a name that it uses elsewhere too.
     fn forge_history(&mut self, victim: usize) -> Option<Request> {
-        let (honest, puppet) = (self.honest_member(victim)?.id, self.forger.as_ref()?.puppet.id);
+        let (honest, adversary) = (self.honest_member(victim)?.id, self.forger.as_ref()?.adversary.id);
         let history = self.hosts[victim].core.as_ref()?.history();
         let message = |origin, channel, body| {
             let id = (1..).map(|sequence| MessageId { origin, channel, sequence }).find(|id| !history.is_delivered(*id))?;
@@ -245,7 +245,7 @@ impl World {
         let forged = |channel| message(honest, channel, Body::Text("forged".into()));
         let number = 1 << self.rng.random_range(0..64);
         let (slot, epoch, ballot) = (history.decided() + 1, history.epoch(), Ballot { round: number, node: honest });
-        let batch = Batch::of(vec![ordered::Entry::Message(forged(Channel::Ordered)?), ordered::Entry::Epoch(epoch.with(puppet))]);
+        let batch = Batch::of(vec![ordered::Entry::Message(forged(Channel::Ordered)?), ordered::Entry::Epoch(epoch.with(adversary))]);
         let ask = match self.rng.random_range(0..9) {
             0 => Ask::Tell(News { slots: [(slot, batch)].into(), ..News::default() }),
             1 => {
@@ -257,7 +257,7 @@ impl World {
             3 => Ask::Step(Step::Update { ballot, slot, batch, commit: true }),
             4 => Ask::Promote(number),
             5 => Ask::Versions(Known { slot: number, origins: [(honest, number)].into(), ..Known::default() }),
-            6 | 7 if !self.healing => Ask::HandOver(vec![message(puppet, Channel::Ordered, self.chronicle.body(victim, puppet))?]),
+            6 | 7 if !self.healing => Ask::HandOver(vec![message(adversary, Channel::Ordered, self.chronicle.body(victim, adversary))?]),
             _ => Ask::HandOver(vec![forged(Channel::Ordered)?]),
         };
         Some(Request::History(Box::new(HistoryCall { history: history.founding()?.id, ask })))

@@ -95,7 +95,7 @@ impl World {
     /// Whether an id is that of a node of the hostile guest.
     pub(super) fn is_hostile(&self, id: NodeId) -> bool {
         let runs = || self.hosts.iter().any(|host| host.is_hostile() && host.id == id);
-        self.forger.as_ref().is_some_and(|forger| forger.puppet.id == id || runs())
+        self.forger.as_ref().is_some_and(|forger| forger.adversary.id == id || runs())
     }
 
     /// Checks rules 1 to 3 for a host that asks its disk for something.
