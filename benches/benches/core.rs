@@ -1,5 +1,5 @@
-//! Benchmarks the core's most frequent work: it merges records, writes and reads them as peers send them, hashes them
-//! for the compared set, and compares sets.
+//! Benchmarks the most frequent operations of the protocol core: merging, encoding, decoding and hashing records, and
+//! set reconciliation.
 
 use std::hint::black_box;
 

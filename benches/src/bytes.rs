@@ -1,13 +1,10 @@
-//! Measures downloads and uploads, row by row: the node and its peers get the same load in turn.
+//! Measures download and upload throughput. The node, nginx and Garage (if installed) get the same load in turn.
 //!
-//! 1. Node and nginx have the served files in the system's memory, because everything is read once before the
-//!    measurement.
-//! 2. The two turns of a pair follow each other at once, and the two begin alternately. If Garage is installed, it has
-//!    its turn after nginx.
-//! 3. Every turn of uploads begins with an empty folder, and with a disk that has finished all earlier writes. So no
-//!    server waits for another's writes.
-//! 4. Small files stay until all rows are measured. ext4 looks for a free inode among those freed in the last minutes,
-//!    one by one. Thousands of files that were just removed would slow down the next server that creates files.
+//! 1. Every file is read once before the measurement, so both the node and nginx serve it from the page cache.
+//! 2. The node and nginx run back to back, and alternate in going first. Garage runs after nginx.
+//! 3. Each upload run starts with an empty folder and a flushed disk, so no server waits for another's writes.
+//! 4. Small files are deleted only after the last measurement. ext4 skips recently freed inodes one by one, so deleting
+//!    thousands of files would slow down the next server that creates files.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

@@ -1,16 +1,12 @@
-//! Many connections at once: ten thousand idle ones, and readers and writers that take and give next to nothing.
-//! Measures how long all other clients wait meanwhile.
+//! Measures the latency of normal clients while the node also has ten thousand idle connections, slow readers and slow
+//! writers (a Slowloris load).
 //!
-//! 1. Another process holds the idle connections. They stay within the node's limits: each asks again before it would
-//!    be closed.
-//! 2. A slow reader has asked for more than all buffers hold and takes a hundred bytes a second. A slow writer gives
-//!    one byte a second.
-//! 3. When the slow clients have been cut and the idle ones are gone, the node must have as many open files as before.
-//!    Otherwise the measurement fails.
-//! 4. All of them come and go several times. Memory that stays after the first round is reused in the next. Memory that
-//!    grows with each round is lost.
-//! 5. In each round, the waits of the other clients are compared with those just before, because the speed of a machine
-//!    changes from minute to minute.
+//! 1. A separate process holds the idle connections. Each sends a request shortly before the node's idle timeout.
+//! 2. A slow reader requests more than the socket buffers hold, and reads 100 bytes per second. A slow writer sends one
+//!    byte per second.
+//! 3. After all these connections have closed, the node must have as many open files as before, or the benchmark fails.
+//! 4. The load is repeated for several rounds. Memory use that grows with each round indicates a leak.
+//! 5. Each round is compared with a baseline taken just before it, because a machine's speed varies over time.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;

@@ -1,10 +1,10 @@
-//! Garage, an S3 store, as `cargo install garage` installs it, with a folder of its own.
+//! Runs Garage, another S3-compatible store, for comparison. Install it with `cargo install garage`.
 //!
-//! 1. Like a node, it answers an upload when the disk has it: LMDB, and fsync for metadata and data.
-//! 2. All other settings are defaults. So it compresses, which spares the disk, because the bodies of this load are
-//!    almost all alike.
-//! 3. It accepts only signed requests. The load generator cannot sign, so the paths are signed before it begins, one
-//!    for each upload.
+//! 1. Garage is configured to acknowledge an upload only when it is durable, as a node does: it uses LMDB, with fsync
+//!    for metadata and data.
+//! 2. All other settings are defaults, including compression. This saves Garage disk writes, because the uploaded
+//!    bodies are almost identical.
+//! 3. Garage accepts only signed requests. The load generator cannot sign, so each upload gets a presigned URL.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};

@@ -1,4 +1,4 @@
-//! The load: wrk from the system's package, with the same arguments for every server.
+//! Generates HTTP load with `wrk`, using the same arguments for every server.
 
 use std::path::Path;
 use std::process::Command;

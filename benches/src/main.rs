@@ -1,10 +1,10 @@
-//! Measures how fast bytes go in and out of a node, beside nginx on the same machine in the same minutes.
+//! Benchmarks a node's download and upload throughput, and compares it with nginx on the same machine.
 //!
-//! 1. The release binary beside this one is measured as it is shipped: with every header, all counters, and the log at
-//!    `info` into a file.
-//! 2. The same program gives the same load to node and peer, in turn. A figure is the median of the turns.
-//! 3. A missed goal is only a figure. A failed request is an error, and the exit code is 1.
-//! 4. Every process that was started is ended, and every folder is removed, also after a failure and Ctrl-C.
+//! 1. The benchmark runs the release binary from its own folder as shipped: with all headers and metrics, and logging
+//!    to a file at `info` level.
+//! 2. The node and nginx get the same load in turn. Each reported figure is the median of several runs.
+//! 3. A missed performance goal is only reported. A failed request is an error, with exit code 1.
+//! 4. All child processes are stopped and all temporary folders are removed, even after a failure or Ctrl-C.
 
 #![expect(clippy::disallowed_methods, reason = "a measurement reads the clock, and waits on threads of its own")]
 

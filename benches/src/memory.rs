@@ -1,10 +1,9 @@
-//! How much memory a node takes while large blobs go in and come out.
+//! Measures a node's memory use while large blobs are uploaded and downloaded.
 //!
-//! 1. Only resident memory counts: the peak since the load began, as the kernel reports it (VmHWM), and the resident
-//!    bytes in the course of an upload. The system's file cache is not part of it.
-//! 2. No two blobs are alike, and the client generates their bytes while it sends them. So nothing is read from the
-//!    disk that the node writes to.
-//! 3. The measurement begins only if there is room for the load and for the space that the node leaves free.
+//! 1. Only resident memory counts, not the page cache. The benchmark reports the peak (VmHWM) and samples memory use
+//!    during an upload.
+//! 2. The client generates distinct blobs as it sends them, so it reads nothing from the disk that the node writes to.
+//! 3. The benchmark starts only if the disk has enough space for the blobs plus the node's free-space reserve.
 
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
-//! nginx, as its package installs it, serving a folder of its own.
+//! Runs the system's nginx on a temporary folder, for comparison.
 //!
-//! The settings that concern the load are those that Debian ships: `sendfile` and `tcp_nopush` on, a process for each
-//! processor, a log of every request into a file. Its WebDAV module stores uploads, without an fsync.
+//! The settings that affect performance are Debian's defaults: `sendfile` and `tcp_nopush` on, one worker per
+//! processor, and an access log file. The WebDAV module stores uploads, without fsync.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};

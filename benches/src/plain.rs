@@ -1,4 +1,4 @@
-//! Baselines: a single connection that sends or receives a large body as fast as possible, and `dd` for the disk.
+//! Measures baseline speeds: one connection that transfers a large body as fast as possible, and `dd` for the disk.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};

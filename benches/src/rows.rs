@@ -1,4 +1,4 @@
-//! The benchmark cases: the load and the goal of each row of the result table.
+//! Defines the benchmark cases. Each case has a load and a performance goal, and is one row in the result table.
 
 use crate::table::{Goal, Unit};
 

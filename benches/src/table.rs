@@ -1,4 +1,4 @@
-//! The output: figures of the node beside those of its peer, and the goal.
+//! Prints the result table, which compares the node with the other servers and with the performance goals.
 
 use std::fmt::Display;
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! One certificate for node and nginx, and a check that both speak the same TLS.
+//! Creates a certificate for both the node and nginx, and checks that they negotiate the same TLS version and cipher.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! Authentication and authorization: closed networks, tokens, owners and TLS.
+//! Tests authentication and authorization: closed networks, tokens, owners and TLS.
 
 mod acme;
 mod admin_token;

@@ -1,4 +1,4 @@
-//! The HTTP API of a node: uploads, downloads, listings, buckets and web sites.
+//! Tests a node's HTTP API: uploads, downloads, listings, buckets and websites.
 
 mod bad_input;
 mod conditional;

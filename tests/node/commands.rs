@@ -1,4 +1,4 @@
-//! The command line, run against real nodes.
+//! Tests the command-line interface against real nodes.
 
 pub(crate) mod cli;
 mod cli_buckets;

@@ -1,6 +1,7 @@
-//! Black-box tests of the real binaries: each starts what it needs on free ports, with folders of its own.
+//! Black-box tests that run the real binaries. Each test starts its own processes, with free ports and temporary
+//! folders.
 //!
-//! Tests read as claims. They wait for what becomes true eventually, and never sleep for it.
+//! A test's name states the behaviour that it checks. Tests poll for a condition instead of sleeping for a fixed time.
 
 #![expect(unreachable_pub, reason = "the middleman and the fake peer are rooms of their own; what they offer is public there")]
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]

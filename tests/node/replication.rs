@@ -1,4 +1,4 @@
-//! Several nodes together: membership, gossip, transfers, placement and consensus.
+//! Tests networks of several nodes: membership, gossip, transfers, placement and consensus.
 
 pub(crate) mod fake_peer;
 mod faults;

@@ -1,4 +1,4 @@
-//! Durability, corruption, full disks and the remote tier.
+//! Tests durability, data corruption, full disks and storage in an external object store.
 
 mod damage;
 pub(crate) mod disk_faults;

@@ -1,4 +1,4 @@
-//! Refused requests and refused starts, and the errors they give.
+//! Tests the errors that a bootstrap node reports for invalid requests and when it cannot start.
 
 use std::process::Output;
 

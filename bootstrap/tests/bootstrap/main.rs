@@ -1,4 +1,4 @@
-//! Black-box tests of the real binary.
+//! Black-box tests that run the bootstrap node's binary.
 
 #![expect(clippy::unwrap_used, reason = "clippy knows test functions as tests, and not what they share")]
 

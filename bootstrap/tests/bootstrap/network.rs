@@ -1,4 +1,4 @@
-//! Members join, renew, die and leave, and the bootstrap node shows it.
+//! Tests that the bootstrap node tracks members as they join, renew their registration, fail and leave.
 
 use std::time::{Duration, Instant};
 

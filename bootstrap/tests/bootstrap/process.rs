@@ -1,4 +1,4 @@
-//! A bootstrap node as a separate process, and the requests that tests send to it.
+//! Starts a bootstrap node as a child process and sends requests to it.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

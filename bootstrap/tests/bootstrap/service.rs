@@ -1,4 +1,4 @@
-//! The service routes, the page, and a graceful stop.
+//! Tests the bootstrap node's monitoring routes, OpenAPI description, web page and graceful shutdown.
 
 use std::collections::BTreeSet;
 

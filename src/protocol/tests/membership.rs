@@ -1,5 +1,5 @@
-//! Tests the failure detector of one core against scripted peers: whom it asks when a member does not answer, and what
-//! it gossips when.
+//! Tests the SWIM failure detector against scripted peers: indirect probes, suspicion, and gossip about membership
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

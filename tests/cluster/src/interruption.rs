@@ -1,4 +1,4 @@
-//! Handles Ctrl-C and SIGTERM, so that the program unwinds and ends the processes that it started.
+//! Handles Ctrl-C and SIGTERM, so that the program unwinds and stops its child processes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,11 +1,11 @@
-//! Real processes for tests and measurements, and a plain client to talk to them.
+//! Starts real nodes as child processes for tests and benchmarks, and provides a simple HTTP client for them.
 //!
-//! Every process listens on a free port of loopback and keeps its data in a folder that is removed afterwards. It is
-//! killed when its value is dropped, also if the test fails.
+//! Each process listens on a free loopback port and stores its data in a temporary folder. It is killed when its handle
+//! is dropped, even if the test fails.
 //!
-//! The binary is taken from the folder of the running program, or from the folder above it for tests, which cargo
-//! puts in `deps`. Cargo builds it for the node's own tests. For any other program, build with `--workspace`, or name
-//! its package.
+//! The binaries must be in the folder of the running program, or in the parent folder for tests, which Cargo puts in
+//! `deps`. Cargo builds the node's binary automatically only for the node's own tests. Otherwise, build it first, for
+//! example with `cargo build --workspace`.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]

@@ -1,4 +1,4 @@
-//! Lets a test impersonate a node while it writes plain HTTP.
+//! Lets a test impersonate a node using plain HTTP.
 //!
 //! Nodes authenticate each other with mutual TLS. A [`Voice`] holds a node key, either a new one or that of a real
 //! node, and adds TLS to connections in both directions.

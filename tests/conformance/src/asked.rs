@@ -1,4 +1,5 @@
-//! Generated requests for a file, with conditions and ranges of every form. Each server fills in its own validators.
+//! Generates conditional and range requests of every form. The validators (`ETag` and `Last-Modified`) are filled in
+//! separately for each server.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,5 +1,5 @@
-//! Sends the same generated requests to a node, to nginx and to Apache httpd, and prints what differs, how often, and
-//! why.
+//! Differential testing: sends the same generated requests to a node, nginx and Apache httpd, then counts and explains
+//! the differences between their responses.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};

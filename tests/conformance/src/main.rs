@@ -1,8 +1,7 @@
-//! Compares the node's HTTP with that of other servers, and tries it with other clients.
+//! Tests HTTP conformance by comparing a node with other servers and by running common clients against it.
 //!
-//! [`differences`] sends the same generated requests to a node, to nginx and to Apache httpd, and explains every
-//! difference between the answers. [`resuming`] has curl, wget and aria2 resume downloads, also at other nodes.
-//! [`proxied`] puts nginx in front of a node.
+//! [`differences`] compares the responses of a node, nginx and Apache httpd. [`resuming`] resumes interrupted downloads
+//! with curl, wget and aria2. [`proxied`] runs a node behind nginx.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "other servers and clients are processes, and waiting needs a clock")]

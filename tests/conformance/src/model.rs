@@ -1,7 +1,7 @@
-//! A model of the answers that RFC 9110 asks for, and of the ways in which nginx departs from our reading of it.
+//! A reference model that predicts the response required by RFC 9110, optionally with nginx's known deviations.
 //!
-//! The model shares no code with the node. Without any [`Departure`] it predicts the answers of a node, with all of
-//! them those of nginx. So the departures explain every difference between the two.
+//! The model shares no code with the node. With no [`Departure`] enabled, it predicts a node's responses. With all of
+//! them enabled, it predicts nginx's. The departures therefore explain every difference between the two servers.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

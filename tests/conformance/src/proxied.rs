@@ -1,4 +1,4 @@
-//! A node behind nginx, configured as in `deploy/nginx.conf`.
+//! Tests a node behind an nginx reverse proxy that is configured as in `deploy/nginx.conf`.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Downloads that break off because their node dies. Other programs resume them at other nodes.
+//! Kills a node during a download, and tests that curl, wget and aria2 can resume the download from another node.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

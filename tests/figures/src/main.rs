@@ -1,12 +1,10 @@
-//! Measures the real binaries. Each subcommand starts the processes it needs, prints a table of figures beside their
-//! goals, and ends the processes.
+//! Measures networks of real nodes. Each subcommand starts the processes that it needs and prints a table that compares
+//! the results with their goals.
 //!
-//! 1. It measures the binaries beside its own, which the user builds first. Figures of a debug build mean nothing.
-//! 2. Every process that was started is ended by its id, and every folder is removed, also after a failure, Ctrl-C or
-//!    SIGTERM.
-//! 3. Networks are unnamed namespaces of the kernel. They vanish with the last process in them.
-//! 4. A missed goal is only a figure. A broken claim (something lost, bytes that differ) is an error, and the exit code
-//!    is 1.
+//! 1. The program runs the binaries from its own folder. Build them first, in release mode.
+//! 2. All child processes are stopped and all temporary folders are removed, even after a failure, Ctrl-C or SIGTERM.
+//! 3. Network namespaces are unnamed, so they disappear when their last process exits.
+//! 4. A missed performance goal is only reported. Lost or corrupt data is an error, with exit code 1.
 
 #![expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 

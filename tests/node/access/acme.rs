@@ -1,4 +1,4 @@
-//! A node gets its certificate from a real ACME server: Pebble, on this machine, with a name server of its own.
+//! Tests that a node obtains and renews its certificate through ACME, using a local Pebble server and DNS server.
 
 use std::fs::{self, File};
 use std::net::{TcpListener, TcpStream};

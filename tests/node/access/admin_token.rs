@@ -1,4 +1,5 @@
-//! The admin right needs a credential, even for a client that looks local, as the clients of many proxies do.
+//! Tests that admin routes require a credential even from local clients, because requests through a proxy often look
+//! local.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;

@@ -1,4 +1,5 @@
-//! Read access to a bucket is enforced both for keys and for GUIDs, which anybody can compute from a key.
+//! Tests that a bucket's read permissions apply whether an object is requested by key or by GUID. Anyone can compute
+//! the GUID from the key.
 
 use gossip_cdn_cluster::{Node, alive, eventually};
 use gossip_cdn_protocol::BlobId;

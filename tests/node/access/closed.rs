@@ -1,4 +1,4 @@
-//! Closed networks: nodes join with an invitation, and nodes without one are refused.
+//! Tests that a closed network admits nodes with an invitation and refuses all others.
 
 use std::process::Command;
 

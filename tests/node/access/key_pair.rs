@@ -1,4 +1,4 @@
-//! A node that has a key pair of its own lets nobody change anything without a credential.
+//! Tests that a node with a configured S3 key pair requires a credential for every write.
 
 use gossip_cdn_cluster::{Node, send};
 

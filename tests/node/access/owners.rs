@@ -1,4 +1,4 @@
-//! Several owners in one closed network, and keys that are replaced or lost.
+//! Tests closed networks with several owners (tenants), including key replacement and recovery from a backup.
 
 use gossip_cdn_cluster::{Node, alive, eventually};
 

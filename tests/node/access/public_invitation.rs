@@ -1,4 +1,4 @@
-//! A bootstrap node can hand out an invitation to every node that asks.
+//! Tests public invitations, which a bootstrap node gives to any node that asks.
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! An outsider sends malicious messages to a network. Its nodes stay connected and keep serving their clients.
+//! Tests that nodes stay connected and keep serving clients while an outsider sends them malicious messages.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! Clients that speak `https://` to a node with a certificate, on the port that nodes and plain clients use.
+//! Tests HTTPS for clients, which shares one port with plain HTTP and with traffic between nodes.
 
 use std::path::Path;
 use std::process::Command;

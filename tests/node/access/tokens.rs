@@ -1,4 +1,4 @@
-//! Clients of a closed network: tokens, key pairs and shared links.
+//! Tests how clients authenticate in a closed network: with tokens, key pairs and shared links.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Tests every row of the table of bad input: the answer is a clear problem, and nothing has changed.
+//! Tests that each kind of invalid request gets a clear error response and changes nothing.
 
 use std::fs::File;
 use std::io::{Read, Write};

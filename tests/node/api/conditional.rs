@@ -1,4 +1,4 @@
-//! Preconditions of reads, in the order of RFC 9110 section 13.2.2.
+//! Tests conditional reads, including the order in which preconditions are evaluated (RFC 9110 section 13.2.2).
 
 use crate::api::expected::{OTHER_TAG, PATH, etag};
 use gossip_cdn_cluster::{Answer, Node, eventually, send};

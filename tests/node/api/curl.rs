@@ -1,4 +1,4 @@
-//! curl works as a client: it prints the link of an upload.
+//! Tests uploads with curl, which must print a working link.
 
 use std::io::Write as _;
 use std::path::Path;

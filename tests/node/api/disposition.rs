@@ -1,4 +1,4 @@
-//! `Content-Disposition`: whether a browser displays or saves an untrusted payload, and under which file name.
+//! Tests `Content-Disposition`, which tells a browser whether to display or save a download, and under which file name.
 
 use crate::api::expected::path_of;
 use gossip_cdn_cluster::Node;

@@ -1,4 +1,4 @@
-//! The headers of every download.
+//! Tests the response headers of downloads.
 
 use std::time::SystemTime;
 

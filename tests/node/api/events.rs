@@ -1,4 +1,4 @@
-//! The stream of server-sent events that reports changes.
+//! Tests the stream of server-sent events that reports changes.
 
 use gossip_cdn_cluster::{Events, Network, Node, eventually};
 

@@ -1,4 +1,4 @@
-//! The header values that given bytes must have, computed here and not by the node.
+//! Computes the expected header values for a payload, independently of the node's code.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

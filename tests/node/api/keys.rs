@@ -1,4 +1,4 @@
-//! Keys in buckets, by plain HTTP.
+//! Tests access to objects by bucket and key through the plain HTTP API.
 
 use gossip_cdn_cluster::{Network, Node, eventually};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Links as people and programs use them: with the file's name, at another node, after a replacement, and dead.
+//! Tests download links: with a file name, on another node, and after the blob is replaced or deleted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

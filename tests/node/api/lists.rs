@@ -1,4 +1,4 @@
-//! Lists of blobs, versions, holders and the code of a link: the JSON that programs rely on.
+//! Tests the routes that list blobs, their versions and the nodes that store them, and the QR code for a link.
 
 use serde_json::Value;
 

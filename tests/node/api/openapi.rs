@@ -1,4 +1,4 @@
-//! `/openapi.json` describes exactly the routes that the node has.
+//! Tests that `/openapi.json` describes exactly the routes that the node serves.
 
 use std::collections::BTreeSet;
 

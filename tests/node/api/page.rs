@@ -1,5 +1,5 @@
-//! The page of a node as the server sends it: useful without a script, and safe from hostile file names. `tests/page`
-//! tests its scripts in a browser.
+//! Tests the HTML of a node's web page: it must be useful without JavaScript and must escape malicious file names.
+//! `tests/page` tests the scripts in a browser.
 
 use crate::api::expected::{FORM, form, part, path_of};
 use gossip_cdn_cluster::{Node, eventually};

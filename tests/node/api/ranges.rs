@@ -1,4 +1,4 @@
-//! Range requests (RFC 9110 section 14), for payloads in the database and in files.
+//! Tests range requests (RFC 9110 section 14), both for payloads stored in the database and for those stored in files.
 
 use crate::api::expected::{OTHER_TAG, etag, repr_digest};
 use gossip_cdn_cluster::{Answer, Node, noise, send};

@@ -1,4 +1,4 @@
-//! Readers that stall, readers that are slow, and the memory that large payloads take.
+//! Tests stalled and slow downloads, and that memory use does not grow with the size of a payload.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! `PUT /blobs/{id}` and `DELETE`: create, replace, restore, and only under a condition.
+//! Tests creating, replacing, deleting and restoring blobs with `PUT` and `DELETE`, with and without preconditions.
 
 use crate::api::expected::{FORM, JSON, OTHER_TAG, PATH, assert_version_of, etag, form, part};
 use gossip_cdn_cluster::{Node, eventually, send};

@@ -1,4 +1,4 @@
-//! What a node reports about itself: status, members, liveness, metrics, request ids. Also who may write.
+//! Tests a node's status, member list, health checks, metrics and request ids, and which clients may write.
 
 use std::process::{Command, Stdio};
 

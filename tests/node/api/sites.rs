@@ -1,4 +1,4 @@
-//! Buckets as web sites.
+//! Tests serving a bucket as a static website.
 
 use std::process::Command;
 

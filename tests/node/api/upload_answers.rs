@@ -1,4 +1,4 @@
-//! The answers to every kind of upload: status, link, headers, and the format that `Accept` chose.
+//! Tests the response to each kind of upload: its status, link and headers, and the format selected by `Accept`.
 
 use crate::api::expected::{FORM, JSON, PATH, assert_recent, assert_version_of, etag, form, keys, part, path_of, repr_digest, sha256};
 use gossip_cdn_cluster::{Answer, Node, send_raw};

@@ -1,4 +1,4 @@
-//! Where a blob's file name and media type come from.
+//! Tests how an upload's file name and media type are determined.
 
 use crate::api::expected::{FORM, JSON, PATH, form, part};
 use gossip_cdn_cluster::{Answer, Node};

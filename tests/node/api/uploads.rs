@@ -1,5 +1,4 @@
-//! Uploads by people and programs: forms, names and types, the three formats of the answer, refusals in the middle of a
-//! body.
+//! Tests form uploads, the three response formats, and uploads that are rejected partway through the body.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Uploads below the minimum rate are aborted. Slow but steady uploads succeed.
+//! Tests that uploads below the minimum rate are aborted, while slow but steady uploads succeed.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;

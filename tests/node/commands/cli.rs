@@ -1,4 +1,4 @@
-//! Runs the client commands as a person or a script does, against real nodes.
+//! Tests the client commands, such as `put` and `get`, against real nodes.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Lines, Read, Write};

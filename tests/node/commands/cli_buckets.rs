@@ -1,4 +1,4 @@
-//! Buckets on the command line.
+//! Tests the commands that manage buckets and upload folders to them.
 
 use gossip_cdn_cluster::Node;
 

@@ -1,4 +1,4 @@
-//! Runs `say`, `history` and `adopt-history` as a person or a script does, against real nodes.
+//! Tests the `say`, `history` and `adopt-history` commands against real nodes.
 
 use gossip_cdn_cluster::{Node, eventually};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! The demo: a network in one process, which continues with its old data after a restart.
+//! Tests the `demo` command, which runs a whole network in one process and keeps its data across restarts.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! A peer that sends invalid or repeated data, or belongs to another cluster, changes nothing and is counted in
-//! metrics.
+//! Uses a fake peer to send invalid data, duplicates and messages from another cluster. The node must ignore them and
+//! count them in its metrics.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

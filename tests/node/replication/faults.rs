@@ -1,4 +1,5 @@
-//! A node copes with a record that has a wrong size, with empty fetches, and with another server at a peer's address.
+//! Tests how a node handles a record with a wrong size, fetches that return nothing, and an unrelated server at a
+//! peer's address.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

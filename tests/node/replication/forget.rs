@@ -1,4 +1,4 @@
-//! A dead member is removed from the membership list only when an operator asks for it.
+//! Tests that a dead member is removed from the membership list only at an operator's request.
 
 use std::process::Command;
 

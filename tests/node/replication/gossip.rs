@@ -1,4 +1,4 @@
-//! Everything that is written at one node reaches every node.
+//! Tests that a write to one node reaches every other node.
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Two nodes never share an identity, even if a data folder is copied or restored from a backup.
+//! Tests that nodes end up with distinct identities after a data folder is copied or restored from a backup.
 
 use std::path::Path;
 use std::process::Command;

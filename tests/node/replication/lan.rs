@@ -1,4 +1,4 @@
-//! Heartbeats on the local network, tested on loopback. Each test has a port of its own, which its processes share.
+//! Tests heartbeats on the local network (`--lan`), using loopback. The nodes of each test share a separate UDP port.
 
 use std::net::UdpSocket;
 use std::process::Command;

@@ -1,6 +1,7 @@
-//! Conditional writes hold at every node, and a visible write can be read at every node.
+//! Tests that conditional writes are atomic across nodes, and that every node serves a write once it is reported as
+//! visible.
 //!
-//! `ROUNDS=1000` in the environment sets how many blobs, locks and reads the long tests have.
+//! Set the environment variable `ROUNDS`, for example to 1000, to change the number of iterations in the long tests.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;

@@ -1,4 +1,4 @@
-//! The message history: every node delivers every accepted message once, and after the messages that it depends on.
+//! Tests that every node delivers each accepted message exactly once and in causal order.
 
 use std::thread;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The network as each node shows it, with what every member reports about itself.
+//! Tests that each node's view of the network includes the statistics that the other members report.
 
 use gossip_cdn_cluster::{Network, Node, eventually};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Only some nodes keep each blob, and all of them serve it.
+//! Tests replica placement: only some nodes store each blob, but every node serves it.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

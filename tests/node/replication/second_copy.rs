@@ -1,4 +1,5 @@
-//! An S3 write succeeds only when a second node has it, if a live node would keep it.
+//! Tests that an S3 write is acknowledged only after a second node has stored it, provided that placement assigns it to
+//! another live node.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! Nodes fetch large payloads from several holders, and many small ones. Some holders and some fetching nodes die. Each
-//! byte arrives about once, in few requests.
+//! Tests payload transfers between nodes, including when a sender or receiver is killed. Each byte should be
+//! transferred about once, in few requests.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

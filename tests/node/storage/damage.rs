@@ -1,4 +1,4 @@
-//! Bit rot: no reader ever gets a corrupt byte, and the node counts the corruption and repairs its copy from a peer.
+//! Tests bit rot: a node must never serve corrupt bytes, and must count the corruption and repair its copy from a peer.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A disk that is nearly or completely full, on a file system that the test makes.
+//! Tests a node whose disk is nearly or completely full, using a small file system that the test creates.
 
 use std::io::Write as _;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Durability: acknowledged writes survive when the node is killed.
+//! Tests that acknowledged writes survive when the node is killed.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

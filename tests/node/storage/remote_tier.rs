@@ -1,4 +1,4 @@
-//! A node keeps its payloads in an object store: here, in a bucket of another node.
+//! Tests a node that stores its payloads in an external object store. A bucket on another node acts as that store.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Accessibility of the page: the rules of axe-core (WCAG 2.2 A and AA, and its best practices), the keyboard, the
-//! width of a phone.
+//! Tests accessibility: the axe-core rules (WCAG 2.2 A and AA, and best practices), keyboard navigation and narrow
+//! screens.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The list, and one blob's own page.
+//! Tests the blob list and the detail view of a blob.
 
 use gossip_cdn_cluster::{Network, Node, eventually};
 

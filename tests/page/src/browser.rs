@@ -1,4 +1,4 @@
-//! A browser for one test, driven from outside.
+//! Starts a browser for one test and controls it through WebDriver.
 
 use std::future::Future;
 use std::io::{BufRead, BufReader};

@@ -1,4 +1,4 @@
-//! Buckets in the node's page, and as pages of their own.
+//! Tests browsing a bucket in the node's web page, and opening a bucket as a website.
 
 use gossip_cdn_cluster::{Node, eventually};
 

@@ -1,4 +1,4 @@
-//! Conflicts are shown and resolved on the page.
+//! Tests that the web page shows conflicting versions and lets the user resolve the conflict.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The page shows hostile files and names of strangers, and none of their scripts runs.
+//! Tests for cross-site scripting (XSS): scripts in uploaded files or in file names must never run.
 
 use gossip_cdn_cluster::Node;
 

@@ -1,10 +1,10 @@
-//! The page in a real browser (Chromium, by WebDriver), against real nodes: what people do with it, and what they see.
+//! Tests the node's web page in a real browser (Chromium, through WebDriver) against real nodes.
 //!
-//! Two of the tests also measure ([`scale`]). This command prints their figures for the nodes that `cargo build
-//! --workspace` has built: `cargo test -p gossip-cdn-page scale -- --nocapture --test-threads 1 2>/dev/null`.
+//! The tests need a browser, which `tests/run` installs. A test's name states the behaviour that it checks. Tests poll
+//! for a condition instead of sleeping for a fixed time.
 //!
-//! Tests read as claims. They wait for what becomes true eventually, and never sleep for it. Without a browser the
-//! tests fail: `tests/run` installs it.
+//! The two tests in [`scale`] also measure performance. To see their results, run `cargo build --workspace` and then
+//! `cargo test -p gossip-cdn-page scale -- --nocapture --test-threads 1 2>/dev/null`.
 
 #![expect(unreachable_pub, reason = "the browser is a room of its own; what it offers is public there")]
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]

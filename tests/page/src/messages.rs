@@ -1,4 +1,4 @@
-//! A message sent on one page appears on another.
+//! Tests that a message sent from one node's web page appears on another node's page.
 
 use gossip_cdn_cluster::{Node, bootstrap, eventually};
 

@@ -1,4 +1,4 @@
-//! The network as map and table: which members are alive, suspect or dead, and whether the node itself answers.
+//! Tests the network map and the member table, which show whether each member is alive, suspect or dead.
 
 use gossip_cdn_cluster::{Network, Node, Start, bootstrap, eventually};
 

@@ -1,7 +1,7 @@
-//! Measures the page in the browser with a hundred thousand blobs in the list, and with two hundred members on the map.
+//! Measures the web page's performance with 100,000 blobs in the list and with 200 members on the map.
 //!
-//! Each test prints its figures. The list may take up to ten times its goal. The frame rate is only printed, because a
-//! browser that shares its processors with others draws fewer frames.
+//! Each test prints its results. The list test fails only if it takes more than ten times its goal. The frame rate is
+//! not checked, because it depends on the machine's load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

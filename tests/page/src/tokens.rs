@@ -1,4 +1,4 @@
-//! The page of a private node: one token, and links that open without it.
+//! Tests using a private node's web page with a token, and sharing links that work without the token.
 
 use gossip_cdn_cluster::{Node, eventually, send};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Uploads by picker and by drop: progress, cancellation, and the blob at other nodes.
+//! Tests uploads by file picker and by drag and drop, including progress, cancellation and replication to other nodes.
 
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,8 @@
-//! A million records that take no space for their content: deleted blobs, whose records are computed from their number
-//! on demand.
+//! Provides a large initial set of records, such as a million, for simulated disks. Each record is computed on demand
+//! from its number.
 //!
-//! Each takes 24 bytes of memory, shared by all disks that are built on it. They are tombstones, so no payload belongs
-//! to them.
+//! A record needs only 24 bytes of memory, shared by all disks that use the set. All of the records are tombstones, so
+//! they have no payloads.
 
 use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
 use gossip_cdn_protocol::{BlobId, Content, NodeId, Record, Stamp, VectorClock, Version};

@@ -1,15 +1,14 @@
-//! Follows causal messages through the network: how many rounds each takes, and when each node delivers it.
+//! Measures causal broadcast: how many rounds each message needs, and when each node delivers it.
 //!
-//! A round is a call between two nodes. It does not matter whether the call or its answer brought the news. Each node
-//! keeps the first round in which it had something:
+//! A round is one call between two nodes, including its response. Rounds are counted as follows:
 //!
-//! 1. The node that took the message from its client has it in round 0. A node that gets it from one that has it since
-//!    round r has it in round r + 1. If it had to ask, because it had heard the message's name first, it has the
-//!    message at least one round after the name.
-//! 2. A page of history costs three rounds: the exchange that finds that something is missing, the question how far,
-//!    and the page.
-//! 3. A node delivers a message in the round of the last news that it needed: the message itself, the word of the last
-//!    voter for a majority, or another node's word that the message is delivered.
+//! 1. The node that accepts a message from a client has it in round 0. If a sender got the message in round r, the
+//!    receiver gets it in round r + 1. A node that learns the message's id first, and must request the message, gets it
+//!    at least one round after the id.
+//! 2. Catching up on a page of history costs three rounds: one to detect the gap, one to ask how far the peer's log
+//!    reaches, and one to fetch the page.
+//! 3. A node delivers a message in the round in which the last requirement arrives: the message itself, the
+//!    acknowledgement that completes a majority, or a notice that another node has delivered the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 

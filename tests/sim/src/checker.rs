@@ -1,24 +1,25 @@
-//! The checker: the rules that hold after every event, and those that hold when the network has healed.
+//! Checks the invariants of blob replication after every event, and checks convergence after all faults have healed.
 //!
-//! It knows every version from the moment its node asks for it to be persisted, and the versions that its writer had
-//! before. So `covers` records the true causality from outside, and the core's vector clocks are checked against it.
+//! The checker records each new version together with the versions that its writer had seen. It therefore knows the
+//! true causal order (`covers`) independently of the nodes, and checks their vector clocks against that order.
 //!
 //! After every event:
-//! 1. Only a client's write makes a version, and the version covers exactly what its node had.
-//! 2. No version and no incarnation leaves its node before it is durable there.
-//! 3. What a node has only grows: it drops a version only when it has one that covers it.
-//! 4. A write is acknowledged when it is durable, `copies=N` when it is durable on N nodes.
-//! 5. A node sends an ack only if it holds record and bytes durably.
-//! 6. No node believes in an incarnation that its owner never had on disk.
-//! 7. A page of a snapshot leaves nothing out.
-//! 8. A node deletes bytes only when they are covered and it has the covering bytes.
-//! 9. A node gives up its key only if the key is not its own alone or its disk forgot something. After that it writes
-//!    nothing under the old key.
+//! 1. Only a client's write creates a version, and that version covers exactly the versions that its node had.
+//! 2. A node sends a version or an incarnation number only after storing it durably.
+//! 3. A node drops a version only when it has another version that covers it.
+//! 4. A write is acknowledged only when it is durable. With `copies=N`, it must be durable on N nodes.
+//! 5. A node sends an ack to a peer only if it has stored both the record and the payload durably.
+//! 6. No node accepts an incarnation number for a member unless that member has stored it.
+//! 7. A page of a snapshot omits no record.
+//! 8. A node deletes a version's payload only when it has a covering version and that version's payload.
+//! 9. A node replaces its key only if another node shares the key or its disk has lost data. It never writes with the
+//!    old key again.
 //!
-//! [`memory`] says how these rules change when disks are copied or put back. [`conditional`] has further ones.
+//! [`memory`] relaxes these rules for disks that are copied or restored. [`conditional`] adds rules for conditional
+//! writes.
 //!
-//! In the end every node has exactly those durable versions of every blob that no durable version covers, with their
-//! bytes, and nothing else.
+//! At the end, every node must have exactly the durable versions that no other durable version covers, with their
+//! payloads.
 
 mod conditional;
 mod memory;

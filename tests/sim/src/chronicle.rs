@@ -1,29 +1,29 @@
-//! The rules that the message history must keep, checked from outside all nodes.
+//! Checks the broadcast properties of the message history, by observing all nodes from outside.
 //!
-//! 1. **No creation.** Every delivered message was sent by a client of its origin, word for word.
-//! 2. **No duplication.** A node delivers a message once and under one name, also after restarts. It uses every index
-//!    once, in order.
-//! 3. **Causal order.** Everything that a message's origin had delivered before it is delivered before it on every node,
-//!    and so are the origin's earlier messages of the same channel. That includes an ordered message whose client was told
-//!    that it is delivered.
-//! 4. **One order.** A slot and number stand for the same message on every node that has it, and for the client that
-//!    was told them.
-//! 5. **Validity and uniform agreement.** After the healing, every message that a node accepted or delivered is
-//!    delivered on all nodes.
+//! 1. **No creation.** Every delivered message was sent, with the same content, by a client of its origin node.
+//! 2. **No duplication.** A node delivers each message once and under one id, even across restarts. It assigns delivery
+//!    indexes in order, each once.
+//! 3. **Causal order.** Every node delivers a message after everything that its origin had delivered before sending it,
+//!    and after the origin's earlier messages on the same channel. An ordered message counts as delivered once its
+//!    client has been told so.
+//! 4. **Total order.** A slot and number identify the same message on every node, and in the response to the client.
+//! 5. **Validity and uniform agreement.** After all faults have healed, every node delivers every message that any node
+//!    accepted or delivered.
 //!
-//! If two histories were founded, each of them has these properties. In the end all nodes belong to one of them. Every
-//! accepted message is delivered there, or was delivered in the other history before its node left that one.
+//! If two histories were created, each must have these properties, and all nodes must end up in the same one. Every
+//! accepted message must be delivered there, unless the other history delivered it before its node switched.
 //!
-//! If a disk is put back, one node has failed, and another one begins with what the disk has. So, for such a host:
+//! Restoring a disk from a backup counts as one node failing and another starting from the backup. For such a host:
 //!
-//! 6. It has delivered what its disk says. It delivers again what the disk forgot, and continues from the disk's index.
-//! 7. If the disk forgot a message that the host had accepted, the message must be delivered only if some node has
-//!    delivered it.
-//! 8. A message may bear a later key of its node: the node sends under its next key what it had told no other node.
-//! 9. If messages are withheld on a disk when it is copied or backed up, each copy assumes that no other node has them,
-//!    whatever the other copy sends later. So they may be delivered once for each copy. The same holds for messages
-//!    that are undelivered then, if they are sent anew because the node leaves its history.
-//! 10. If a node gives up its key, a voter is lost. If the majority is lost this way, nothing more is promised.
+//! 6. The disk determines what the host has delivered. The host continues from the disk's index, and delivers the later
+//!    messages again.
+//! 7. An accepted message that the restore erased must be delivered only if some node has already delivered it.
+//! 8. A message that the node had not yet sent to any peer may be sent under the node's next key.
+//! 9. Messages that are still unsent when a disk is copied or backed up may be delivered once per copy, because each
+//!    copy assumes that no other node has them. The same applies to undelivered messages that are sent again because
+//!    the node switches histories.
+//! 10. A voter that replaces its key no longer counts as a voter. If the majority is lost this way, no further
+//!     guarantees apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The simulated clients: they write, overwrite, delete and restore at random nodes, and remember the answers.
+//! Simulates clients that create, overwrite, delete and restore blobs on random nodes, and records the responses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

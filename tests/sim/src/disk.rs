@@ -1,16 +1,15 @@
-//! The simulated disk: the committed state, and the queue for the next fsync.
+//! Simulates a node's disk as committed state plus a queue of writes that wait for the next fsync.
 //!
-//! 1. A payload is a file and, after it, a row that says that the payload is here. A record is a commit. If no version
-//!    claims a file any more, the file is unlinked after the commit that removed its row. All these steps wait in one
-//!    queue and become durable in its order. A crash keeps a prefix of the queue, which may be empty and may end
-//!    between any two steps.
-//! 2. Reads see only what is committed. A payload is here when its row is.
-//! 3. A payload belongs to the live versions that name it, and to the covered versions whose covering bytes are not
-//!    here yet. A row that belongs to no version is removed in the same commit, unless an upload pins it. Files without
-//!    rows are removed at a start. A conditional write keeps its payload until it is decided.
+//! 1. Storing a payload takes two steps: writing its file, then committing a database row for it. Deleting a payload
+//!    removes the row first and then the file. Storing a record is one commit. Steps become durable in queue order, and
+//!    a crash keeps an arbitrary prefix of the queue.
+//! 2. Reads see only committed state. A payload is present once its row is committed.
+//! 3. A payload is kept while a live version refers to it. An overwritten version keeps its payload until the newer
+//!    payload has arrived. An unreferenced row is removed in the same commit, unless an upload or an undecided
+//!    conditional write pins it. Files without a row are removed at startup.
 //!
-//! Payload bytes are not stored. A [`Bytes`] stands for them, and its hash is computed from it, so that wrong bytes are
-//! noticed.
+//! Payload content is not stored. A small [`Bytes`] value represents it and determines its hash, so corruption can
+//! still be detected.
 
 mod keeping;
 mod view;

@@ -1,7 +1,7 @@
-//! Faults: which kinds a seed has, and how often each acted.
+//! Chooses the kinds of fault to inject for a seed, and counts how often each one occurred.
 //!
-//! Swarm testing (Groce et al., ISSTA 2012): not every seed has every fault, since one kind can hide what another would
-//! show.
+//! Each seed enables only some kinds, because one fault can mask a bug that another would reveal. This is swarm testing
+//! (Groce et al., ISSTA 2012).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

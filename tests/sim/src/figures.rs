@@ -1,7 +1,8 @@
-//! Figures that the design promises for networks too large, or times too long, for real processes. Each stands beside
-//! its goal.
+//! Measures the design's performance goals in simulation, where real processes would need too many nodes or too much
+//! time.
 //!
-//! Every figure comes from one world with one seed and the model it names. The same commit prints the same bytes.
+//! Each result comes from one run with a fixed seed and stated settings, so the same commit always prints the same
+//! output.
 
 mod messages;
 mod table;

@@ -1,11 +1,10 @@
-//! Hostile messages: whatever strangers send, no node ends, hangs, or breaks its own assertions.
+//! Fuzzes the protocol with malicious messages. No message may make a node crash, hang or fail an assertion.
 //!
-//! In a generation, a few nodes talk to each other while a liar changes their messages (`lies`), and also the receivers
-//! and senders (`arena`). The test does not check what the nodes believe in the end, because a liar that speaks in the
-//! name of others can deceive them. A world with hostile hosts checks that.
+//! Each run (a *generation*) connects a few nodes. The fuzzer mutates their messages (`lies`) and changes senders and
+//! receivers (`arena`). The nodes' final state is not checked, because an attacker who can impersonate any node can
+//! mislead them. Simulations with hostile hosts check the final state instead.
 //!
-//! The same seed gives the same generation. Only the processor time of an input is measured, with the clock of the
-//! thread.
+//! A run is determined by its seed. The only real measurement is the thread's CPU time for each input.
 
 mod arena;
 mod lies;

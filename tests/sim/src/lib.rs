@@ -1,4 +1,5 @@
-//! A deterministic simulator of Gossip CDN networks: many cores of `gossip-cdn-protocol`, one seed, every fault.
+//! A deterministic simulator for Gossip CDN networks. It runs many `gossip-cdn-protocol` cores in one process and
+//! injects faults chosen by a random seed.
 //!
 //! ```text
 //!   client --> Command --\                 /--> Call, Fetch, Join --> network, registry
@@ -7,15 +8,14 @@
 //!                     \_________ every arrow passes the checker _________/
 //! ```
 //!
-//! 1. Everything random comes from one generator, and loops run only over ordered collections. So the same seed gives
-//!    the same bytes.
-//! 2. Time is virtual. A simulated minute of a handful of nodes takes less than a second.
-//! 3. The checker knows from outside what was written, and what each writer had before. It does not trust vector
-//!    clocks.
-//! 4. A seed proves nothing if its faults did not act or its clients did not write. It counts as a failure.
+//! 1. All randomness comes from one generator, and only ordered collections are iterated. The same seed therefore
+//!    always produces the same output.
+//! 2. Time is virtual. Simulating a few nodes for a minute takes less than a second.
+//! 3. The checker tracks writes and their causal order itself, and does not trust the nodes' vector clocks.
+//! 4. A run in which too few faults or writes occurred proves nothing, so it counts as a failure.
 //!
-//! Start at [`world`] to see how a network runs, at [`story`] for scenarios with transcripts, at [`report`] for the
-//! swarm, and at [`hostile`] for hostile messages.
+//! See [`world`] for how a network runs, [`story`] for scenarios with transcripts, [`report`] for running many seeds,
+//! and [`hostile`] for fuzzing.
 
 mod checker;
 mod chronicle;

@@ -1,4 +1,4 @@
-//! Runs seeds, figures and stories of the simulator.
+//! The simulator's command line, which runs random seeds, measurements and scripted scenarios.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The cost and the speed of a run. Reports can be compared between commits, because they contain no time of the
-//! machine.
+//! Collects traffic and latency statistics for a run. They use only virtual time, so they are comparable between
+//! commits.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};

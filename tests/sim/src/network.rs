@@ -1,9 +1,8 @@
-//! The simulated network: whether and when a message between two hosts arrives.
+//! Simulates the network, which decides whether and when a message between two hosts arrives.
 //!
-//! 1. A message is lost, or arrives after a latency drawn for it alone, so messages can overtake each other.
-//! 2. A cut stops every message in the direction that it covers. Messages that are under way when it begins still
-//!    arrive.
-//! 3. If a bandwidth is set, the messages of a host leave it one after the other.
+//! 1. Each message is either lost or delayed by its own random latency, so messages can be reordered.
+//! 2. A cut link drops all new messages in the affected direction. Messages that are already in flight still arrive.
+//! 3. If bandwidth is limited, each host sends its messages one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! Planted bugs, put in on purpose, that the swarm must find.
+//! Defines deliberate bugs that the simulator must detect, to show that its checks work (mutation testing).
 //!
-//! Some sit around the core: a store that forgets, a driver that lies, a wire that drops data. The others are mutations
-//! of the core itself ([`gossip_cdn_protocol::planted`]), which exist only in a build with `--cfg planted`.
+//! Some bugs are in the core's environment, such as a disk that loses writes or a connection that drops data. The
+//! others are in the core itself ([`gossip_cdn_protocol::planted`]), and are compiled only with `--cfg planted`.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,17 +1,17 @@
-//! Checks majorities from outside all nodes: whether the nodes that were needed had the right state on their disks.
+//! Checks that every delivery and every Paxos decision was backed by durable state on a majority of the voters.
 //!
-//! 1. When a causal message is first delivered, a majority of one epoch's voters has had it on disk while they were in
-//!    that epoch.
-//! 2. When a slot is first decided, a majority of its epoch's voters has accepted its batch under one ballot, and a
-//!    majority of them has confirmed that ballot when it was started.
-//! 3. Once a majority has accepted a batch for a slot, no node accepts another one for it under a greater ballot
-//!    (Lamport, "Paxos Made Simple", 2001, P2c).
-//! 4. Under one ballot a slot has one batch.
-//! 5. An epoch is left only when a majority of its voters has everything on disk that was delivered in an earlier
-//!    epoch.
+//! An epoch is one configuration of voters.
 //!
-//! Everything that a disk once had counts for ever, whenever its node reported it. So a check may notice a fault late,
-//! but it never fails without one.
+//! 1. Before a causal message is first delivered, a majority of some epoch's voters stored it while in that epoch.
+//! 2. Before a slot is first decided, a majority of its epoch's voters promised a ballot, and a majority accepted the
+//!    slot's batch in that ballot.
+//! 3. Once a majority has accepted a batch for a slot, no node accepts a different batch for that slot in a higher
+//!    ballot (Lamport, "Paxos Made Simple", 2001, P2c).
+//! 4. Each ballot has at most one batch per slot.
+//! 5. An epoch ends only after a majority of its voters has stored everything that was delivered in earlier epochs.
+//!
+//! The checks count everything that a disk has ever held. They may therefore detect a violation late, but they never
+//! report a false one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The swarm: many seeds, one summary.
+//! Runs many seeds (the *swarm*) and summarizes their results.
 
 use std::fmt::Write;
 use std::panic::AssertUnwindSafe;

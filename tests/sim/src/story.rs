@@ -1,7 +1,7 @@
-//! Stories: short scenarios in a calm world, recorded line by line and kept as golden transcripts.
+//! Defines *stories*: short scripted scenarios whose transcripts are kept as golden files.
 //!
-//! A change of the protocol shows as a change of their text, which a person can read. Record them again with `cargo run
-//! -p gossip-cdn-sim -- story --bless`.
+//! A protocol change shows up as a readable diff of the transcripts. To update them, run
+//! `cargo run -p gossip-cdn-sim -- story --bless`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The events of a run as text: one line for each step, the same bytes for the same seed.
+//! Records a run as text, with one line per event. The same seed always produces the same transcript.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};

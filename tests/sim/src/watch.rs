@@ -1,4 +1,5 @@
-//! Compares what nodes believe of each other with what really runs.
+//! Measures failure detection by comparing each node's view of the members with the processes that are actually
+//! running.
 
 use std::collections::{BTreeMap, BTreeSet};
 

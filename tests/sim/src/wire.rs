@@ -1,4 +1,5 @@
-//! What the simulator must know about each kind of message: whether it survives the wire, what it says, and its size.
+//! Inspects protocol messages for the simulator: computes their size, checks their JSON round trip, and extracts the
+//! parts that the checker needs.
 
 use std::io;
 

@@ -1,10 +1,11 @@
-//! The world: hosts with their cores and disks, the network between them, and a queue of `events` in virtual time.
+//! Defines the simulated *world*: the hosts with their protocol cores and disks, the network between them, and an event
+//! queue in virtual time.
 //!
-//! A host is a shell as the core's contract demands: it performs outputs in order, ticks at the deadline, and reports
-//! completions.
+//! Each host drives its core as a real node does: it performs the core's outputs in order, fires its timer, and reports
+//! completed operations.
 //!
-//! A test drives a world by hand ([`World::add`], [`World::write`], [`World::run_for`], [`World::split`] ...);
-//! `World::swarm` drives it at random.
+//! A test can script a world with methods such as [`World::add`], [`World::write`], [`World::run_for`] and
+//! [`World::split`]. `World::swarm` drives it randomly instead.
 
 mod events;
 mod folders;

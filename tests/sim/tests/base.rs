@@ -1,4 +1,4 @@
-//! Records that are computed from their numbers.
+//! Tests lookups in the generated set of records that a simulated disk can start with.
 
 use gossip_cdn_protocol::model::horizon::Horizon;
 use gossip_cdn_protocol::model::item::{ItemHasher, KeyHash, RecordKey};

@@ -1,4 +1,4 @@
-//! Rounds are counted as calls between nodes.
+//! Tests how the simulator counts the rounds of a causal broadcast.
 
 use gossip_cdn_protocol::history::causal::Tell;
 use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};

@@ -1,4 +1,4 @@
-//! Closed networks: who is not invited, or was expelled, is no part of them.
+//! Tests that a closed network excludes uninvited and expelled nodes.
 
 use std::time::Duration;
 

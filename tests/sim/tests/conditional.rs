@@ -1,4 +1,4 @@
-//! Conditional writes in the stories that simpler rules do not survive, and reading a write at another node.
+//! Tests conditional writes under races, retries and crashes, and read-after-write consistency across nodes.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A coordinator dies at every event of a transaction. No accepted message is lost or ordered twice, and no client is
-//! blocked.
+//! Kills the coordinator (the Paxos leader) at each step of a round. No accepted message may be lost or ordered twice,
+//! and no client may be blocked.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Figures that must meet all their goals, and the test for a goal.
+//! Tests that selected simulator measurements meet their goals, and that a missed goal is detected.
 
 use gossip_cdn_sim::figures::{Figure, Table};
 

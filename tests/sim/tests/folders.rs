@@ -1,4 +1,4 @@
-//! Disks that are copied, or put back to an earlier state: what still holds, and what is lost.
+//! Tests which data survives when a disk is copied or restored from a backup.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The ledger of grants reaches every node of its owner, and no other node.
+//! Tests that an owner's ledger of grants (tokens and key pairs) reaches all of that owner's nodes and no others.
 
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerChange, LedgerEntry, PairSecret};
 use gossip_cdn_protocol::model::grant::{Grant, GrantId, Invalid};

@@ -1,4 +1,5 @@
-//! The message history of a small network: messages while it begins, and on disks that are copied or put back.
+//! Tests the message history in a small network, while the history is being created and after disks are copied or
+//! restored.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! No message of a stranger ends a node.
+//! Runs the message fuzzer to test that no malicious message makes a node crash or hang.
 
 use gossip_cdn_sim::hostile::outlive;
 

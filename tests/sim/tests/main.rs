@@ -1,4 +1,4 @@
-//! Tests of the simulator: what it shows, and that it would notice faults.
+//! Tests the protocol in the simulator, and tests that the simulator itself detects bugs.
 
 mod base;
 mod broadcasts;

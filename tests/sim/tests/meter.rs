@@ -1,4 +1,4 @@
-//! The cost of a run is counted accurately enough.
+//! Tests the accuracy of the simulator's histograms and statistics.
 
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_sim::Report;

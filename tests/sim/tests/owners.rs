@@ -1,4 +1,5 @@
-//! A hostile guest in a network without other faults, where every delay and every doubt would be its work.
+//! Tests that a malicious owner (the hostile guest) cannot disrupt honest nodes. No other faults are injected, so any
+//! delay or false suspicion must come from the attack.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Copies go to their keepers, and come back when one is lost. The world checks every copy that a node hands off.
+//! Tests that replicas move to their assigned nodes and are repaired after a loss. The simulator checks that every
+//! handoff leaves enough copies.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Named scenarios: what the design promises, and what seeds have found.
+//! Scripted tests for the design's guarantees, and regression tests for bugs that random seeds have found.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A client waits for a second durable copy of its write, if a live node would keep one.
+//! Tests that a write waits for a second durable copy, provided that placement assigns the payload to another live
+//! node.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The swarm finds planted bugs, repeats its seeds exactly, and tells the same stories.
+//! Tests the simulator itself: it must detect deliberate bugs, reproduce a run from its seed, and match the golden
+//! transcripts.
 
 use gossip_cdn_sim::plant::ENOUGH;
 use gossip_cdn_sim::report::{summary, swarm};

@@ -1,4 +1,4 @@
-//! A node that finds that another node has its key.
+//! Tests how a node reacts when it detects that another node uses the same key.
 
 use crate::history::conflict::Conflict;
 use crate::io::{Command, Input, Output, Refusal, Reply, SayError, WriteError};

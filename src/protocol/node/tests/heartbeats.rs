@@ -1,4 +1,4 @@
-//! A node with heartbeats on the local network.
+//! Tests discovery and failure detection through heartbeats on the local network.
 
 use crate::io::{CallError, Command, Input, Output};
 use crate::model::calls::{ClientCall, OwnCall};

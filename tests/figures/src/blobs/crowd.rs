@@ -1,4 +1,4 @@
-//! Many nodes, of which a third dies and comes back while writes go on.
+//! Measures a large network in which a third of the nodes are killed and restarted while clients keep writing.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! A network partition: both halves accept writes and deletes, and converge after the partition heals.
+//! Measures convergence after a network partition during which both sides accepted writes and deletes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The cost of finding where two nodes differ.
+//! Measures the cost of set reconciliation, which finds the records that differ between two nodes.
 
 use std::time::Duration;
 

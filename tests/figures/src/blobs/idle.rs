@@ -1,4 +1,4 @@
-//! The traffic between two nodes that have nothing to tell each other.
+//! Measures the background traffic between two idle nodes that are in sync.
 
 use std::time::Duration;
 

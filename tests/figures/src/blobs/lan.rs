@@ -1,4 +1,4 @@
-//! Nodes on one network segment that know no other node and have no bootstrap node.
+//! Measures discovery and failure detection on a local network, without configured peers or a bootstrap node.
 
 use std::time::{Duration, Instant};
 

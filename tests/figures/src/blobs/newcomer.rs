@@ -1,4 +1,4 @@
-//! An empty node joins a full one; the full one dies and starts again.
+//! Measures how fast an empty node catches up with a node that has many records, and how both recover from `kill -9`.
 
 use std::time::{Duration, Instant};
 

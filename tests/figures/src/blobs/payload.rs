@@ -1,4 +1,4 @@
-//! Two new nodes fetch a large payload while one of its holders dies and one of the new nodes restarts.
+//! Measures how two new nodes fetch a large payload while one source node is killed and one new node restarts.
 
 use std::io::{Read, Seek, SeekFrom, Write};
 

@@ -1,4 +1,4 @@
-//! Networks that keep three copies: a lost node, a small one, full ones, and a drained one.
+//! Measures replica placement with three copies per blob, when nodes are lost, small, full or drained.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! A node that is put back from an old copy of its folder.
+//! Measures how a node recovers after its data folder is restored from an old backup.
 
 use std::path::Path;
 use std::process::Command;

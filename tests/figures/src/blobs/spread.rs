@@ -1,4 +1,4 @@
-//! Propagation latency: the time from the response to an upload until the blob is readable at every node.
+//! Measures propagation latency: the time from an upload's response until every node serves the blob.
 
 use std::time::{Duration, Instant};
 

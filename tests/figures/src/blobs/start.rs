@@ -1,4 +1,4 @@
-//! Startup time after `kill -9`.
+//! Measures a node's startup time after `kill -9`.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The disk space that a tombstone takes permanently.
+//! Measures the disk space that each deleted blob permanently uses for its tombstone.
 
 use std::path::Path;
 

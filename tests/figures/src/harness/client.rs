@@ -1,5 +1,5 @@
-//! A cheap client, because it shares the processors with the nodes that it measures. It keeps one connection while it
-//! is in use, and reads only bodies of known length.
+//! A minimal HTTP client that uses little CPU time, because it runs on the same machine as the measured nodes. It
+//! reuses one connection and supports only bodies of known length.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};

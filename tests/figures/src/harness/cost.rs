@@ -1,5 +1,5 @@
-//! The resources that a process has used so far, from `/proc`. Unlike wall time, they are comparable on a machine that
-//! others use too.
+//! Reads a process's resource usage from `/proc`. Unlike wall-clock time, these numbers are comparable between runs on
+//! a shared machine.
 
 use std::fmt::Display;
 use std::fs;

@@ -1,7 +1,7 @@
-//! etcd, as its package installs it, and clients for its gRPC.
+//! Runs an etcd cluster for comparison, and provides minimal gRPC clients for it.
 //!
-//! Three processes run on loopback with separate data folders. They fsync their log with every commit, which is the
-//! default. A put is one call of `etcdserverpb.KV/Put`, encoded by hand: a message of two fields behind five bytes.
+//! Three etcd processes run on loopback with separate data folders. By default they fsync their log on every commit. A
+//! put is one call to `etcdserverpb.KV/Put`, encoded by hand as a five-byte gRPC prefix and a message with two fields.
 
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};

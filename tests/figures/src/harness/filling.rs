@@ -1,7 +1,7 @@
-//! Fills nodes with many blobs or many records in little time.
+//! Quickly fills nodes with many blobs or records.
 //!
-//! Many clients upload blobs, each on a connection of its own, because all waiting writes share an fsync. Records of
-//! empty blobs are faster: they arrive like those of a peer, in messages of hundreds.
+//! Blobs are uploaded over many connections at once, because concurrent writes share one fsync. Records of empty blobs
+//! are faster still: they are sent as gossip messages, hundreds at a time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};

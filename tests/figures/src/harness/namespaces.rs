@@ -1,15 +1,15 @@
-//! Separate networks for nodes, with links that can be cut and counted. Needs Linux, root and iproute2.
+//! Runs each node in its own network namespace, so that links can be cut and traffic can be counted. Requires Linux,
+//! root and iproute2.
 //!
 //! ```text
 //!  the hub's namespace:    bridge group0 ──── cable ──── bridge group1
 //!                             │     │                       │
-//!  a node's namespace:     gossip 10.77.0.N             gossip 10.77.0.N     and loopback, by which this program asks
+//!  a node's namespace:     gossip 10.77.0.N             gossip 10.77.0.N     and loopback, for this program's requests
 //! ```
 //!
-//! 1. Every namespace belongs to a process that reads a pipe from this one. It ends when this process ends, for
-//!    whatever reason, and the namespace ends with it. Nothing has a name that could be left behind, and the machine's
-//!    own network is not touched.
-//! 2. This program's own requests do not pass the counted interface: a thread enters the namespace and connects there.
+//! 1. Each namespace is unnamed and held open by a child process that reads a pipe from this program. When this program
+//!    exits for any reason, the child exits and the namespace disappears. The machine's own network is not changed.
+//! 2. This program's requests are not counted as traffic, because a thread enters the namespace and uses loopback.
 
 use std::fs::File;
 use std::io;

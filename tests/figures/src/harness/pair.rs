@@ -1,4 +1,4 @@
-//! Two nodes on a link whose traffic is counted, with the same records and the same message history.
+//! Starts two nodes with the same records and message history, and counts the traffic between them.
 
 use std::time::Duration;
 

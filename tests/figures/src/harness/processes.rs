@@ -1,4 +1,4 @@
-//! What the kernel reports about a process.
+//! Reads the CPU time that a process has used.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The output: rows of a markdown table, or the reason why there are none.
+//! Prints the results as a Markdown table, or the error if a measurement failed.
 
 use std::fmt::Display;
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! Test blobs of many sizes, each generated deterministically from its number.
+//! Generates test blobs of many sizes. A blob's content is derived from its number.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,4 @@
-//! Waits that end early after Ctrl-C or SIGTERM.
+//! Sleeping and polling functions that return early on Ctrl-C or SIGTERM.
 
 use std::time::{Duration, Instant};
 

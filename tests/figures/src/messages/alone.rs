@@ -1,6 +1,6 @@
-//! How long a single client waits if it has the nodes to itself, compared with a single client of etcd.
+//! Measures the latency of a single client on otherwise idle nodes, and compares it with etcd.
 //!
-//! Both take turns in the same run, and the medians over all turns are compared, because a shared disk or processor can
+//! The nodes and etcd are measured alternately and their medians are compared, because a shared disk or processor can
 //! be slow for seconds at a time.
 
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! Sends messages to five nodes at once while two of them die and come back and one is cut off. Then compares the five
-//! histories.
+//! Sends messages to five nodes while two of them are killed and restarted and one is partitioned from the rest. Then
+//! compares the five message histories.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

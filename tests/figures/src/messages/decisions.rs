@@ -1,12 +1,10 @@
-//! Ordered messages a second, beside etcd on the same machine in the same run.
+//! Measures the throughput of ordered messages, and compares it with etcd on the same machine.
 //!
-//! 1. Both have three processes on loopback, in folders of the same file system, and every answer follows an fsync at a
-//!    majority.
-//! 2. Both serve the same number of clients, spread over all three processes. Each client waits for its answer before
-//!    it asks again.
-//! 3. The clients are as cheap for the one as for the other: one thread serves them all and reads at once whatever has
-//!    arrived.
-//! 4. They take turns, and the medians are compared.
+//! 1. Both systems run three processes on loopback, use the same file system, and respond only after a majority has
+//!    called fsync.
+//! 2. Both serve the same number of clients, spread over the three processes. Each client has one request in flight.
+//! 3. The clients cost the same for both systems: a single thread drives all of them.
+//! 4. The systems are measured alternately, and their medians are compared.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -1,10 +1,10 @@
-//! The message histories of several nodes, read over HTTP, and the checks that they must pass together.
+//! Reads the message histories of several nodes over HTTP, and checks that they are consistent.
 //!
-//! 1. Every history holds every accepted message once, and no message that no client sent.
-//! 2. An origin's messages stand in their order. Causal ones leave no number out. Ordered ones leave some out if a node
-//!    began again.
-//! 3. No message stands before one that its client had read when it sent it.
-//! 4. Ordered messages have the numbers 1, 2, 3, ... in this order, and the same numbers everywhere.
+//! 1. Each history contains every accepted message exactly once, and only messages that a client sent.
+//! 2. Messages from the same node appear in sequence. Causal messages have no gaps in their sequence numbers. Ordered
+//!    messages may have gaps after the node restarted.
+//! 3. A message appears after any message that its client had read before sending it.
+//! 4. Ordered messages are numbered 1, 2, 3, ... in delivery order, with the same numbers on every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

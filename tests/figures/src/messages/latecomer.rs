@@ -1,4 +1,4 @@
-//! A node joins five others when there is already a long history to read.
+//! Measures how fast a new node catches up with five nodes that already have a long message history.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! One node of three runs without a quorum for minutes. It accepts ordered messages and shows them as pending, but
-//! delivers none until a second node returns.
+//! Runs one of three nodes without a quorum for several minutes. The node must accept ordered messages and list them as
+//! pending, but deliver none until a second node returns.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

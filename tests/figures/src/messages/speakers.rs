@@ -1,5 +1,5 @@
-//! Clients that send ordered messages, many of them on one thread, like those of [`crate::harness::etcd`]. Each has its
-//! own connection and waits for its answer before it sends again.
+//! Load-test clients that send ordered messages. Like the clients in [`crate::harness::etcd`], they share one thread.
+//! Each has its own connection and one request in flight.
 
 use std::sync::atomic::AtomicU64;
 

@@ -1,4 +1,4 @@
-//! Leader failover: the coordinator of ordered messages is killed repeatedly while clients send messages.
+//! Measures leader failover by repeatedly killing the coordinator (the Paxos leader) while clients send messages.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Clients that send messages to nodes, one after the other, and answer messages that they read there.
+//! Test clients that send a series of messages to a node, including replies to messages that they have read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,10 +1,11 @@
-//! The checker's rules for conditional writes, and for keys.
+//! Checks the invariants of conditional writes and of object keys.
 //!
-//! 1. An honest node has proposed every version of a history, and had the message on its disk before the decision.
-//! 2. **No double winners**: that node had the blob's previous version of that history.
-//! 3. If a client is told of success, the version has its content, and its condition held where the version was proposed.
-//! 4. All attempts of a request make at most one version, and none if a client is told that its condition fails.
-//! 5. **No key vanishes**: every payload under the GUID of a key names that key.
+//! 1. Every version decided by consensus was proposed by an honest node, which stored the proposal before the decision.
+//! 2. **No double winners**: the proposer had seen the previous version of the blob that the same history decided.
+//! 3. If a client's write succeeds, the version has the client's content, and the condition was true on the proposer.
+//! 4. A request creates at most one version, however often it is retried. It creates none if the client is told that
+//!    the condition failed.
+//! 5. **No key vanishes**: every payload that is stored under an object's GUID carries that object's key.
 
 use std::collections::{BTreeMap, BTreeSet};
 

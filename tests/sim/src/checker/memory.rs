@@ -1,24 +1,22 @@
-//! The checker's rules for a network in which disks are copied, or put back to an earlier state.
+//! Relaxes the checker's rules for networks in which disks are copied, restored from a backup, or corrupted.
 //!
-//! Everything that some disk has, or gets from a message under way, must be there as usual. Beyond that:
+//! Data that is still on some disk, or arrives in a message in flight, must survive as usual. The exceptions are:
 //!
-//! 1. A version is lost when a disk is put back and afterwards no disk has the version or one that covers it. The
-//!    checker does not ask for a lost version until it is on a disk again. It asks for the versions that the lost one
-//!    covered instead. This holds for acknowledged versions too: with `copies=1`, the client was promised this one disk
-//!    only.
-//! 2. A disk loses bytes when it is put back or when they rot. The checker does not ask for these bytes while no disk
-//!    has them together with a version that names them and stays. Another disk may drop its copy with the version that
-//!    named it. So may a disk that gets the bytes anew for another blob.
-//! 3. An ack is a promise about the disk as it was. A version counts as a copy for a write that waited for it, even
-//!    if the disk was put back since then, the version was written over, or its bytes rotted.
-//! 4. A node that takes another key while a write waits for its ack may count as two copies, because an ack
-//!    bears only the node's id.
-//! 5. After a disk was copied or put back, the stamps of its key prove nothing from the moment of the copied state on.
-//!    A version written under that key since then is covered by every version whose vector clock covers it, whatever
-//!    the writers had seen, because every core must take it so. The usual rule holds for all other versions, and for
-//!    those under a key taken since.
-//! 6. Two holders of one key can give the same name to two versions of which neither covers the other. Nodes keep both.
-//!    Names then no longer tell the versions of that blob apart, so their vector clocks decide which must stay.
+//! 1. A version is lost if, after a restore, no disk has it or a version that covers it. Until it reappears on a disk,
+//!    the checker expects the versions that it covered instead. Even an acknowledged version can be lost, because
+//!    `copies=1` promises only one disk.
+//! 2. A restore or bit rot can destroy a payload. The checker then expects the payload only while some disk has it
+//!    together with a surviving version that refers to it. Other disks may delete their copies along with the versions
+//!    that referred to them, even if they fetched the payload again for another blob.
+//! 3. An ack describes the disk at the time it was sent. It still counts as a copy for a waiting write if the disk is
+//!    later restored, the version is overwritten, or the payload is corrupted.
+//! 4. A node that replaces its key while a write waits for its ack may count as two copies, because an ack identifies
+//!    the node only by its id.
+//! 5. After a disk is copied or restored, its key's timestamps no longer prove causality from the time of the copied
+//!    state. For versions written with that key since then, the checker trusts the vector clocks, as the nodes must.
+//!    All other versions, including those written with a replacement key, are checked against the true causal order.
+//! 6. Two nodes that share a key can give the same id to two concurrent versions, and nodes keep both. The ids of that
+//!    blob's versions are then ambiguous, so vector clocks decide which versions must survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Kept copies and cache on the simulated disk, by the rules of [`gossip_cdn_protocol::model::keeping`].
+//! Tracks which payloads on a simulated disk are replicas and which are cache, following the rules in
+//! [`gossip_cdn_protocol::model::keeping`].
 
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::keeping::{KeepingChange, Names, Space};

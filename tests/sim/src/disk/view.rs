@@ -1,4 +1,4 @@
-//! What the core reads of a simulated disk: only the committed state.
+//! Gives the protocol core read access to the committed state of a simulated disk.
 
 use std::cell::RefCell;
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! The cost of the message history in networks that are too large, or too far apart, for real processes.
+//! Measures the traffic and latency of the message history in large or high-latency simulated networks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

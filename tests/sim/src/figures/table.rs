@@ -1,4 +1,4 @@
-//! A table of figures as text.
+//! Formats measurements and their goals as a text table.
 
 use std::fmt::Write;
 

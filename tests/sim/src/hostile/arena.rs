@@ -1,4 +1,4 @@
-//! A few nodes, and a liar on every connection between them.
+//! Runs a few nodes for fuzzing, with a man in the middle that mutates the messages between them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,8 +1,7 @@
-//! A liar: changes a message that an honest node made, so that it still looks like one.
+//! Mutates a valid message so that it is wrong but still looks plausible (structure-aware fuzzing).
 //!
-//! Half of the lies copy a value that stood in the same place of another message. The result is well formed, and wrong.
-//! The other lies are values that no honest node sends: the greatest numbers, names of the wrong kind, empty and
-//! doubled lists.
+//! Half of the mutations copy a value from the same field of an earlier message. The others insert values that no
+//! honest node sends: maximum numbers, identifiers of the wrong kind, and empty or duplicated lists.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Events: what happens, when, and in whose process.
+//! Defines the simulator's events and dispatches them in order.
 //!
-//! 1. Events happen one at a time, in the order of their time, and then in the order in which they were made.
-//! 2. While a process is stopped or busy, its events wait in its inbox. An event for an earlier generation is dropped.
-//! 3. After the first broken rule nothing more happens.
+//! 1. Events run one at a time, ordered by their time and then by when they were scheduled.
+//! 2. While a process is paused or busy, its events wait in its inbox. Events from before its last restart are dropped.
+//! 3. The simulation stops at the first invariant violation.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Disks that are copied, or put back to an earlier state, and the keys that nodes take then.
+//! Simulates copying a disk or restoring it from a backup, and the key replacement that follows.
 
 use gossip_cdn_protocol::history::conflict::Conflict;
 use gossip_cdn_protocol::model::signing::SecretKey;

@@ -1,11 +1,13 @@
-//! What the hostile guest does to honest hosts.
+//! Simulates Byzantine attacks by the hostile guest, a malicious owner of nodes in a closed network.
 //!
-//! 1. Its hosts tell the lies of [`super::lying`], change their messages at random as in [`crate::hostile`], send wrong
-//!    bytes, and leave requests unanswered.
-//! 2. It has one more node, the **adversary**, which runs no core and sends whatever the guest's keys can sign: claims,
-//!    suspicions, versions, acks and parts of the history. It knows the state of its victim.
-//! 3. It also makes versions that do count, of **wild** blobs: its own and common ones. It gives each victim other ones
-//!    under the same names. The checker does not follow them, but honest hosts must end with the same.
+//! 1. The guest's hosts send false information ([`super::lying`]), mutate their messages at random
+//!    ([`crate::hostile`]), send corrupt payloads, and ignore requests.
+//! 2. The guest has one extra node, the **adversary**, which does not run the protocol. It can read its victim's state,
+//!    and sends anything that the guest's keys can sign: membership claims, suspicions, versions, acks and consensus
+//!    messages.
+//! 3. The adversary also writes valid versions of blobs that the guest is allowed to write (**wild** blobs). It
+//!    equivocates, sending each victim different versions with the same ids. The checker does not track these blobs,
+//!    but the honest hosts must still converge on them.
 
 use gossip_cdn_protocol::cas::write::ConditionalWrite;
 use gossip_cdn_protocol::history::causal::Tell;

@@ -1,4 +1,4 @@
-//! One host: a disk that lasts, and a process that comes and goes.
+//! Simulates one host, which has a persistent disk and a node process that can crash and restart.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

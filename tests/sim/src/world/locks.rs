@@ -1,9 +1,9 @@
-//! Clients that compete for a lock, at any host, with conditional writes.
+//! Simulates clients that compete for a lock by sending conditional writes to random hosts.
 //!
-//! They lose answers and their timeout, repeat a request at another host, and send each release twice.
+//! The clients lose responses, time out, retry on other hosts, and send each release twice. Two invariants are checked:
 //!
-//! 1. Two clients never hold the lock at once.
-//! 2. The lock never stays taken without a holder: after the healing, clients take it again.
+//! 1. Two clients never hold the lock at the same time.
+//! 2. The lock is never stuck: after all faults have healed, clients can acquire it again.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Questions that a test can ask about a world: whether it is at rest, and what its hosts hold.
+//! Lets tests inspect a simulated network: whether it has converged, and what each host stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,11 @@
-//! A host that lies in its own name: about other members, about what it has, and about what it lacks.
+//! Simulates a trusted host that sends false information about other members and about the data that it has.
 //!
-//! 1. It accuses all members, invents new ones, and gives records and pages of the history late, in part or not at all.
-//! 2. It is a trusted node, so it tells no lie that only a signature could reveal. It neither writes nor votes in the
-//!    name of others, and gives no other node another address or generation. (The guest of [`super::forging`] does all that.)
-//! 3. When it is honest again, the network must come to rest like any other: nothing acknowledged is lost, all records
-//!    and histories are alike, and all nodes believe each other alive.
+//! 1. The host reports all members as failed and invents new ones. It sends records and history pages late,
+//!    incompletely or not at all.
+//! 2. It forges nothing that only a signature check could detect: it does not write or vote as another node, or change
+//!    another node's address or incarnation number. [`super::forging`] covers those attacks.
+//! 3. Once the host stops lying, the network must converge as usual: no acknowledged write is lost, all records and
+//!    histories are equal, and all nodes see each other as alive.
 
 use gossip_cdn_protocol::history::rpc::{HistoryAnswer, Known};
 use gossip_cdn_protocol::model::item::Item;

@@ -1,4 +1,5 @@
-//! The message history of a world: its founders, its clients, and whether all messages are everywhere.
+//! Sets up the message history in a simulated network, sends messages as a client, and checks that every node delivers
+//! them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

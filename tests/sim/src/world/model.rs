@@ -1,4 +1,4 @@
-//! The settings of a world.
+//! Defines the settings of a simulation run, such as the number of hosts and writes and the duration of faults.
 
 use crate::faults::Cpu;
 use crate::network::Latency;

@@ -1,13 +1,14 @@
-//! Closed networks with several owners, one of them hostile ([`super::forging`] says what that one does).
+//! Simulates closed networks with several owners. One owner, the hostile guest, attacks the others
+//! ([`super::forging`]).
 //!
-//! The hostile guest never becomes honest. All rules of the checker and the chronicle hold among the honest hosts,
-//! which must come to rest while it goes on. Beyond these rules, an honest node:
+//! The attacks never stop. The honest hosts must still converge, and must satisfy all invariants for blobs and for the
+//! message history. In addition, an honest node:
 //!
-//! 1. lists only nodes that were admitted, and knows an honest one only with its owner and with addresses and lives that
-//!    it had, neither forgotten nor expelled;
-//! 2. lets no node of the hostile guest vote;
-//! 3. counts at most one copy for all nodes of the hostile guest, and fetches from them as from one peer;
-//! 4. answers none of them once it knows that the guest is expelled.
+//! 1. lists only admitted nodes, and accepts no forged claim about an honest node: no false owner, address or
+//!    incarnation number, and no false removal or expulsion;
+//! 2. never lets a node of the hostile guest vote;
+//! 3. treats all nodes of the hostile guest as one peer when it counts copies and when it fetches payloads;
+//! 4. stops responding to those nodes once it knows that the guest has been expelled.
 
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::owner::{Guest, OwnerId};

@@ -1,4 +1,4 @@
-//! Performs the outputs of a host's core, and carries their effects through the world.
+//! Executes the outputs of a host's protocol core, such as network calls and disk writes, in the simulation.
 
 use std::collections::BTreeSet;
 

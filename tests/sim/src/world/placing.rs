@@ -1,12 +1,13 @@
-//! Worlds in which only some nodes keep each payload.
+//! Simulates and checks replica placement, where only some nodes store each payload.
 //!
-//! 1. Whenever a kept copy becomes cache, N other disks keep the right bytes together with every live version that
-//!    names them. N is the least setting so far. It is one less for a hostile guest, but at least 1, and one less for
-//!    each copy that has rotted since the question. A disk that was put back since then voids the rule.
-//! 2. At rest every payload has N kept copies.
+//! 1. When a node hands off a replica, N other disks must hold the intact payload and every live version that refers to
+//!    it. N is the lowest `copies` setting so far. If there is a hostile guest, N is one less, but at least 1. Copies
+//!    that were corrupted after the node asked its peers for confirmation are subtracted from N. The rule does not
+//!    apply if a disk was restored from a backup in that time.
+//! 2. After the network has converged, every payload has N replicas.
 //!
-//! In a **fickle** world the space of nodes changes several times a second, replica counts lie, and each node hears a
-//! false space of all others. So nodes rarely agree on the keepers, and only the rule for handoff protects copies.
+//! In a **fickle** world, node capacities change several times per second, and nodes receive false capacities and
+//! replica counts. Nodes then rarely agree on placement, so only the handoff rule prevents data loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;

@@ -1,6 +1,7 @@
-//! Follows conditional writes and waits for visibility, from the client's command to the reply.
+//! Checks the replies to conditional writes and to requests that wait until a write is visible on all nodes.
 //!
-//! If a node says that a record is visible, every member that it trusted and believed live has it on its disk.
+//! When a node reports a record as visible, the record must be on the disk of every member that the node trusts and
+//! considers alive.
 
 use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::io::{Reply, Write};

@@ -1,7 +1,7 @@
-//! Bytes that rot on a disk, and how they are found.
+//! Simulates bit rot in stored payloads.
 //!
-//! 1. Rotten bytes are found when they are read: by a peer that asks for them, or by a scrub.
-//! 2. The reader does not get them. From then on the payload is missing at that host, and its core has it fetched.
+//! 1. Corruption is detected when the payload is read, either for a peer or by a scrub.
+//! 2. The reader never receives the corrupt bytes. The host treats the payload as missing and fetches it again.
 
 use gossip_cdn_protocol::ContentHash;
 use rand::RngExt;

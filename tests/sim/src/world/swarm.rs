@@ -1,4 +1,5 @@
-//! A world driven at random: clients write, faults come and go, then everything heals and must come to rest.
+//! Runs one randomized simulation: clients write while faults are injected, then all faults heal and the network must
+//! converge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Carries payloads from a holder's disk to the disk of the host that fetches them.
+//! Simulates payload transfers from one host's disk to another's.
 
 use gossip_cdn_protocol::io::{Fetch, FetchError};
 use gossip_cdn_protocol::model::calls::TransferId;

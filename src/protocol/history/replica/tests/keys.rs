@@ -1,4 +1,4 @@
-//! Checks what a node may send and vote after a restart, and after it has replaced its key.
+//! Tests which messages and votes a node may send after a restart, and after it has replaced its key.
 
 use super::super::*;
 use super::network::{Net, Parcel, founded, id, place_of};

@@ -1,4 +1,4 @@
-//! A test harness: replicas on a network and disks with random faults.
+//! A test harness that runs replicas with random network and disk faults.
 
 use rand::{RngExt, SeedableRng};
 

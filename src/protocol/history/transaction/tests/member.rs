@@ -1,5 +1,5 @@
-//! The rows for fetching and serving an update, tested with a whole replica, and the state that is reported when
-//! several activities overlap.
+//! Tests the state transitions for catch-up on a complete replica, and which state is reported when several activities
+//! overlap.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The rows for a voter (Start, Confirm, Update, Received, Commit and Rollback), tested with the ordered channel.
+//! Tests the state transitions of a voter (a Paxos acceptor): Start, Confirm, Update, Received, Commit and Rollback.
 
 use std::collections::BTreeSet;
 
