@@ -22,7 +22,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[command(
     name = "gossip-cdn",
     version,
-    about = "A network of equal nodes that stores blobs: upload to any node, download from every node",
+    about = "A peer-to-peer CDN and object store: upload to any node, download from any node",
     after_help = "Example: gossip-cdn demo, and in another terminal: gossip-cdn put photo.jpg",
     arg_required_else_help = true
 )]
@@ -45,7 +45,7 @@ enum Command {
     /// Print a completion script for a shell
     #[command(after_help = "Example: gossip-cdn completions bash > ~/.local/share/bash-completion/completions/gossip-cdn")]
     Completions {
-        /// The shell
+        /// Shell to generate the script for
         shell: Shell,
     },
     #[command(flatten)]

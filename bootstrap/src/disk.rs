@@ -1,5 +1,4 @@
-//! Stores the bootstrap node's registry of members in `DIR/registry.redb`, so that it can still introduce nodes after a
-//! restart.
+//! Persists the bootstrap node's member list (the registry) in `DIR/registry.redb`, so that it survives a restart.
 //!
 //! 1. A member's registration is on disk before the bootstrap node responds to that member. If the disk fails, the
 //!    bootstrap node continues from memory and reports that it is not ready.
@@ -28,19 +27,19 @@ const CACHE_BYTES: usize = 4 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The folder cannot be made.
-    #[error("cannot create the folder: {0}; choose another one")]
+    #[error("cannot create the data folder: {0}; choose another folder")]
     Folder(io::Error),
     /// Another process has it open.
     #[error("another bootstrap node uses this folder; stop it or choose another folder")]
     Locked,
     /// A later release wrote it, in this format.
-    #[error("the registry has format {0}, this release reads format {FORMAT}; use the newer release or another folder")]
+    #[error("the member registry has format {0}, but this release reads format {FORMAT}; use a newer release or another folder")]
     NewerFormat(String),
     /// It belongs to this other cluster.
-    #[error("the registry belongs to the cluster {0:?}; start with --cluster {0:?} or choose another folder")]
+    #[error("the member registry belongs to the cluster {0:?}; start with --cluster {0:?} or choose another folder")]
     OtherCluster(String),
     /// It cannot be read.
-    #[error("the registry cannot be opened: {0}; restore the folder or choose another one")]
+    #[error("the member registry cannot be opened: {0}; restore the folder from a backup or choose another one")]
     Broken(BoxedError),
 }
 

@@ -1,5 +1,5 @@
-//! Changes in the network, as server-sent events. They notify a live view that something changed; `/network` returns
-//! the current state.
+//! The server-sent events that report membership changes and gossip activity to the web page. Events carry only
+//! changes; `/network` returns the full state.
 
 use std::collections::BTreeSet;
 
@@ -11,25 +11,25 @@ use utoipa::ToSchema;
 
 use crate::registry::Taken;
 
-/// A change in the network: the data of an event. The event is named like the variant, in lower case.
+/// The data of a `member` or `exchanges` event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(untagged)]
 pub enum Change {
-    /// A member introduced itself, came back, left, or was silent for too long.
+    /// A member joined, rejoined, left, or timed out.
     Member {
-        /// The member.
+        /// The member's node id.
         #[schema(value_type = String)]
         id: NodeId,
-        /// `alive`, `dead` (silent for 15 s) or `left`.
+        /// `alive`, `dead` (registration not renewed for 15 s) or `left`.
         #[schema(value_type = String)]
         state: MemberState,
     },
-    /// A node renewed its registration and reported the nodes that it called for an exchange since its last report.
+    /// A node renewed its registration and listed the peers that it has gossiped with since its last report.
     Exchanges {
-        /// The node.
+        /// The id of the reporting node.
         #[schema(value_type = String)]
         from: NodeId,
-        /// The nodes that it called.
+        /// The ids of the peers that the node contacted.
         #[schema(value_type = Vec<String>)]
         to: BTreeSet<NodeId>,
     },

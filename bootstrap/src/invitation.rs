@@ -1,11 +1,10 @@
-//! A public invitation, which lets anyone join a closed network. The network's bootstrap node gives the invitation to
-//! anyone who requests it (`--open`).
+//! Publishes an invitation to a closed network, so that anyone can join it. The `--open` flag enables this, and changes
+//! the bootstrap node in two ways:
 //!
-//! 1. Such a bootstrap node registers only nodes that present an admission (a signed certificate chain) to that
-//!    network. Otherwise, nodes without an admission would discover each other here, and form a second network that
-//!    looks like the first.
-//! 2. Such a bootstrap node does not choose a node to create the message history (the consensus log), because the node
-//!    that created the closed network has already done so.
+//! 1. It registers only nodes whose certificate chain proves that they belong to that network. Otherwise, outsiders
+//!    would discover each other here and form a separate network.
+//! 2. It never chooses a node to create the message history (the consensus log), because a closed network already has
+//!    one.
 
 use actix_web::http::StatusCode;
 use gossip_cdn_protocol::WallTime;
@@ -32,7 +31,7 @@ impl PublicInvitation {
         let word = text.split_whitespace().find(|word| word.starts_with(FORMAT));
         let invitation: Invitation =
             word.and_then(|word| word.parse().ok()).ok_or_else(|| bad(&"the file does not contain a complete invitation"))?;
-        let until = invitation.for_nodes_until().ok_or_else(|| bad(&"the file contains an owner's key, or an invitation for an owner"))?;
+        let until = invitation.for_nodes_until().ok_or_else(|| bad(&"the file has an owner's key or invitation, not a node invitation"))?;
         Ok(Self { invitation: Box::new(invitation), until })
     }
 

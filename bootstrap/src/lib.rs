@@ -1,16 +1,16 @@
-//! The bootstrap node of Gossip CDN: the well-known process that remembers the network's members and introduces
-//! newcomers.
+//! The bootstrap node of Gossip CDN: a discovery service that tracks the members of a network and gives their addresses
+//! to new nodes.
 //!
 //! Nodes need the bootstrap node only for initial peer discovery. Members that know each other keep working while it is
 //! down, and register again when it returns.
 //!
 //! | module | what |
 //! |---|---|
-//! | [`registry`] | the members of the network, as a plain value |
+//! | [`registry`] | the member list, without I/O |
 //! | [`disk`] | the registry on disk |
-//! | [`network`] | both together, shared by all requests |
+//! | [`network`] | the state that all requests share |
 //! | [`invitation`] | the public invitation to a closed network, if there is one |
-//! | [`routes`], [`views`], [`events`], [`page`], [`metrics`] | HTTP: the routes, their JSON, the change events, the page, the counters |
+//! | [`routes`], [`views`], [`events`], [`page`], [`metrics`] | the HTTP API and the web page |
 //!
 //! Proposal 0006 gives the reasons for this design.
 
@@ -54,7 +54,7 @@ const SWEEP: Duration = Duration::from_secs(1);
 
 /// For who looks for blobs here.
 const HINT: &str =
-    "This is a bootstrap node: it only introduces nodes to each other. Upload to a node, or download from one; GET /network lists them.";
+    "This is a bootstrap node: it only introduces nodes to each other. Request blobs from one of the nodes that GET /network lists.";
 
 /// The settings of a bootstrap node. The field comments are the command-line help.
 #[derive(Debug, Clone, Args)]
@@ -62,7 +62,7 @@ pub struct Config {
     /// Address to listen on; port 0 picks a free one
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7700")]
     pub listen: SocketAddr,
-    /// Folder of the registry; created if it is missing
+    /// Data folder, which stores the member list; created if it is missing
     #[arg(long, value_name = "DIR", default_value = "./gossip-cdn-data/bootstrap")]
     pub data: PathBuf,
     /// Name of the cluster; nodes of other clusters are refused
@@ -88,7 +88,7 @@ impl Config {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The address cannot be bound.
-    #[error("--listen: {0}; choose another address, or port 0 for any free one")]
+    #[error("--listen: {0}; choose another address, or port 0 for any free port")]
     Listen(io::Error),
     /// The registry in this folder cannot be opened.
     #[error("--data {dir}: {1}", dir = .0.display())]
@@ -138,7 +138,7 @@ impl Running {
 
 fn ended(result: Result<io::Result<()>, JoinError>) {
     if let Err(error) = result.map_err(io::Error::other).flatten() {
-        tracing::error!("the server stopped: {error}");
+        tracing::error!("the HTTP server stopped: {error}");
     }
 }
 
@@ -188,14 +188,14 @@ async fn sweep(network: Arc<Network>) {
         network.expire();
         let network = Arc::clone(&network);
         if let Err(error) = spawn_blocking(move || network.save()).await {
-            tracing::error!("the registry was not saved: {error}");
+            tracing::error!("the member registry was not saved: {error}");
         }
     }
 }
 
 fn description() -> OpenApi {
     let mut info = Info::new("Gossip CDN bootstrap node", env!("CARGO_PKG_VERSION"));
-    info.description = Some("Remembers the members of a network and introduces newcomers.".to_owned());
+    info.description = Some("A discovery service that tracks the members of a network and gives their addresses to new nodes.".to_owned());
     OpenApiBuilder::new().info(info).build()
 }
 

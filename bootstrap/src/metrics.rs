@@ -1,4 +1,4 @@
-//! The metrics of the bootstrap node.
+//! Prometheus metrics that the bootstrap node serves at `/metrics`.
 
 use std::sync::atomic::AtomicU64;
 
@@ -46,7 +46,7 @@ impl Metrics {
         let mut registry = Registry::with_prefix("gossip_cdn_bootstrap");
         registry.register("joins", "Accepted join requests, by outcome", self.joins.clone());
         registry.register("refusals", "Refused join requests, by type of error", self.refusals.clone());
-        registry.register("members", "Members known, by state", self.members.clone());
+        registry.register("members", "Registered members, by state", self.members.clone());
         registry
     }
 }

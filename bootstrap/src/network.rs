@@ -3,8 +3,7 @@
 //!
 //! 1. A member that registers gets its response once its registration is durable. One group commit covers all waiting
 //!    members.
-//! 2. A commit reads each changed member from the registry in memory just before it writes. So an older state never
-//!    overwrites a newer state on disk.
+//! 2. A commit always writes the latest in-memory state of each changed member, so it never overwrites newer data.
 //! 3. If the disk fails, the bootstrap node keeps introducing nodes to each other. The failure is logged once, and
 //!    `/readyz` reports it.
 
@@ -98,13 +97,13 @@ impl Network {
         match disk.write(&unsaved) {
             Ok(()) => {
                 if self.failed.swap(false, Ordering::Relaxed) {
-                    tracing::info!("the registry can be written again");
+                    tracing::info!("the member registry can be written to disk again");
                 }
             }
             Err(fault) => {
                 self.registry().keep_unsaved(unsaved);
                 if !self.failed.swap(true, Ordering::Relaxed) {
-                    tracing::error!("the registry cannot be written; keeping it in memory for now: {fault}");
+                    tracing::error!("the member registry cannot be written to disk and is kept in memory for now: {fault}");
                 }
             }
         }
@@ -119,7 +118,7 @@ impl Network {
 
     /// An error while the registry cannot be written to disk.
     pub fn ready(&self) -> Result<(), String> {
-        if self.failed.load(Ordering::Relaxed) { Err("the registry cannot be written to disk".to_owned()) } else { Ok(()) }
+        if self.failed.load(Ordering::Relaxed) { Err("the member registry cannot be written to disk".to_owned()) } else { Ok(()) }
     }
 
     /// All members.

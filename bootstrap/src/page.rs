@@ -1,5 +1,5 @@
-//! The web page that shows the network. The server renders a table of members that works without JavaScript. The
-//! scripts shared with the node's web UI then replace the table with a live map.
+//! Renders the bootstrap node's web page: a table of members that works without JavaScript. With JavaScript, a live map
+//! of the network replaces the table.
 //!
 //! 1. Everything that members report about themselves is escaped. Only addresses become links, and they are validated
 //!    as base URLs.

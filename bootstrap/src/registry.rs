@@ -1,23 +1,21 @@
-//! The bootstrap node's registry of members, as a plain value without I/O, clock or locks.
+//! The bootstrap node's member list (the registry). It is a sans-I/O data structure: callers pass in the time.
 //!
-//! A member registers by sending a **claim**: its address, its incarnation number, and its state, which is alive or
-//! left. It renews the registration by sending the same claim again every few seconds.
+//! A member registers by sending a **claim**: its address, its incarnation number (which orders its claims, as in
+//! SWIM), and its state, `alive` or `left`. It renews the registration by sending the same claim again every few
+//! seconds.
 //!
-//! 1. The registry marks a member as dead if the member has not renewed for `SILENCE`. It shows this verdict to users
-//!    but never reports it to nodes. Other nodes may still reach a member that cannot reach the bootstrap node, and the
-//!    false positive would spread.
+//! 1. The registry marks a member as dead if the member has not renewed for `SILENCE`. Only users see this state. It is
+//!    never sent to nodes, because they may still be able to reach the member.
 //! 2. A stored claim is replaced by a claim with a higher incarnation, or by a `left` claim with the same incarnation.
-//!    A claim is ignored if it has a lower incarnation, or if it has the same incarnation and either gives another
-//!    address or arrives after the member left. The sender of an ignored claim receives the stored claim. This is how
-//!    two processes that share a key, because a data folder was copied, detect each other.
+//!    Outdated or conflicting claims are ignored, and their sender receives the stored claim. This lets a node detect
+//!    that another process runs on a copy of its data folder.
 //! 3. The registry never holds more than [`MAX_MEMBERS`] members. When it is full, it evicts the dead or departed
 //!    member that has been silent longest. If all members are alive, a new node is told about other members but is not
 //!    stored.
-//! 4. `unsaved` lists exactly the members that must be written to disk: after new claims, deaths and departures, but
-//!    not after renewals.
+//! 4. New claims, deaths and departures must be written to disk, and `unsaved` tracks them. Renewals are not written.
 //! 5. The registry chooses one member to create the message history (the consensus log): the first member that offers
-//!    to do so. If a member reports that it already has a history before the choice is made, that member counts as
-//!    chosen. The choice is repeated only if the chosen member has died or left, and no member has reported a history.
+//!    to do so. No member is chosen if one already has a history. The registry chooses again only if the chosen member
+//!    dies or leaves before any member has reported a history.
 //! 6. Timeouts use this process's monotonic clock, so a jump of the wall clock does not affect them. After a restart,
 //!    every member's timeout starts again.
 

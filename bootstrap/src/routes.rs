@@ -1,4 +1,4 @@
-//! The routes. `/openapi.json` lists exactly the routes that are mounted here.
+//! HTTP handlers of the bootstrap node. `/openapi.json` lists exactly the routes that are mounted here.
 
 #![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
 
@@ -68,21 +68,21 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
     }
 }
 
-/// A node introduces itself, or renews.
+/// Registers a node, or renews its registration.
 ///
-/// The body is the envelope of a join, and the answer is an envelope with members to talk to. The proposals on
-/// serialisation and on the bootstrap node describe both.
+/// The request describes the node, and the response lists members that it can contact. The proposals on serialisation
+/// and on the bootstrap node specify both formats.
 #[utoipa::path(
     tag = "network",
     request_body(content = Object, content_type = "application/json", description = "A join request, at most 64 KiB"),
     responses(
         (status = 200, description = "A list of at most 256 members, and whether the node should create the message history", body = Object, content_type = "application/json"),
-        (status = 400, description = "Malformed", content_type = "application/problem+json"),
-        (status = 403, description = "The network has a public invitation, and the node has not been admitted with it", content_type = "application/problem+json"),
+        (status = 400, description = "The join request is malformed", content_type = "application/problem+json"),
+        (status = 403, description = "The node must first join with the public invitation", content_type = "application/problem+json"),
         (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json"),
-        (status = 413, description = "Too large", content_type = "application/problem+json"),
-        (status = 415, description = "Not JSON", content_type = "application/problem+json"),
-        (status = 426, description = "Unknown version of the protocol", content_type = "application/problem+json"),
+        (status = 413, description = "The request body is too large", content_type = "application/problem+json"),
+        (status = 415, description = "The content type is not application/json", content_type = "application/problem+json"),
+        (status = 426, description = "The protocol version is not supported", content_type = "application/problem+json"),
     )
 )]
 #[post("/join")]
@@ -108,13 +108,13 @@ pub async fn join(request: HttpRequest, body: Payload, context: Data<Context>) -
     }
     answer.body.founder &= context.network.ready().is_ok();
     if answer.body.founder {
-        tracing::info!(%id, "this member was chosen to create the message history");
+        tracing::info!(%id, "chose a member to create the message history");
     }
     Ok(HttpResponse::Ok().json(answer))
 }
 
 fn stalled() -> Problem {
-    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", format!("The body took longer than {} s.", SMALL_CALL.as_secs()))
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", format!("The request body did not arrive within {} s.", SMALL_CALL.as_secs()))
 }
 
 /// Reads a claim. It checks version and cluster first, because the rest of a message of another version may be
@@ -122,17 +122,18 @@ fn stalled() -> Problem {
 fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, network: &Network) -> Result<Join, Problem> {
     let cluster = network.cluster();
     if request.content_type() != "application/json" {
-        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", "A join request must be application/json."));
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", "Content-Type must be application/json."));
     }
     let body = body.map_err(|error| {
         let status = error.as_response_error().status_code();
         let kind = if status == StatusCode::PAYLOAD_TOO_LARGE { "too-large" } else { "bad-body" };
-        Problem::new(status, kind, format!("The body cannot be read: {error}. A join request is limited to {MAX_BODY} bytes."))
+        Problem::new(status, kind, format!("The request body cannot be read: {error}. A join request is limited to {MAX_BODY} bytes."))
     })?;
-    let malformed = |why: &dyn std::fmt::Display| Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("Not a valid join: {why}."));
+    let malformed =
+        |why: &dyn std::fmt::Display| Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("Invalid join request: {why}."));
     let head: EnvelopeHead = serde_json::from_slice(&body).map_err(|error| malformed(&error))?;
     if head.version != VERSION {
-        let detail = format!("This bootstrap node uses version {VERSION} of the protocol, but the message has version {}.", head.version);
+        let detail = format!("This bootstrap node uses version {VERSION} of the protocol, but the request uses version {}.", head.version);
         return Err(Problem::new(StatusCode::UPGRADE_REQUIRED, "version", detail).header("Upgrade", format_args!("gossip-cdn/{VERSION}")));
     }
     if head.cluster != cluster {
@@ -144,7 +145,7 @@ fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, netwo
     let Envelope { sender, incarnation, body, .. } = serde_json::from_slice::<Envelope<Join>>(&body).map_err(|error| malformed(&error))?;
     check(&body, network.horizon()).map_err(|why| malformed(&why))?;
     if (sender, incarnation) != (body.member.id, body.member.incarnation) {
-        return Err(malformed(&"the member that it describes is not its sender"));
+        return Err(malformed(&"the member's id or incarnation differs from the sender's"));
     }
     Ok(body)
 }
@@ -160,38 +161,38 @@ fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
         }
     }
     if claim.program.as_ref().is_some_and(|program| !program.is_plain()) {
-        return Err(format!("its version must be a single word of at most {} bytes", Program::MAX_VERSION));
+        return Err(format!("the program version must be a single word of at most {} bytes", Program::MAX_VERSION));
     }
     let found = claim.exchanged.len();
-    if found > MAX_EXCHANGED { Err(format!("it lists {found} gossip exchanges, but at most {MAX_EXCHANGED} are allowed")) } else { Ok(()) }
+    if found > MAX_EXCHANGED { Err(format!("too many gossip exchanges: {found} (at most {MAX_EXCHANGED})")) } else { Ok(()) }
 }
 
-/// The public invitation to the network, for `gossip-cdn node --join`. A new node asks for it by itself.
+/// Returns the network's public invitation, for `gossip-cdn node --join`. New nodes fetch it automatically.
 #[utoipa::path(tag = "network", responses(
     (status = 200, description = "The invitation", body = String, content_type = "text/plain"),
     (status = 204, description = "This bootstrap node has no public invitation"),
-    (status = 410, description = "It has expired", content_type = "application/problem+json")))]
+    (status = 410, description = "The invitation has expired", content_type = "application/problem+json")))]
 #[get("/invitation")]
 pub async fn invitation(context: Data<Context>) -> Result<HttpResponse, Problem> {
     let Some(open) = &context.open else { return Ok(HttpResponse::NoContent().insert_header(("Cache-Control", "no-store")).finish()) };
     Ok(HttpResponse::Ok().content_type("text/plain; charset=utf-8").insert_header(("Cache-Control", "no-store")).body(open.text()?))
 }
 
-/// The members of the network.
+/// Lists the members of the network.
 #[utoipa::path(tag = "network", responses((status = 200, description = "All members", body = Members)))]
 #[get("/members")]
 pub async fn members(context: Data<Context>) -> Json<Members> {
     Json(views::members(&context.network.shown()))
 }
 
-/// The nodes, what each of them has, and which of them exchange.
+/// Returns a map of the network: the nodes, their storage statistics, and their recent gossip exchanges.
 #[utoipa::path(tag = "network", responses((status = 200, description = "The map of the network", body = Map)))]
 #[get("/network")]
 pub async fn network_map(context: Data<Context>) -> Json<Map> {
     Json(views::map(&context.network.shown()))
 }
 
-/// A stream of changes from now on.
+/// Streams membership changes and gossip exchanges as they happen.
 #[utoipa::path(tag = "network", responses((status = 200, body = Change, content_type = "text/event-stream",
     description = "Server-sent events of the types `member` and `exchanges`, with JSON data. A client that falls 4096 events \
         behind or reads nothing for ten seconds receives a `dropped` event with the reason, and the stream ends.")))]
@@ -200,14 +201,14 @@ pub async fn events(context: Data<Context>) -> HttpResponse {
     context.streams.open(context.network.changes())
 }
 
-/// Shows metrics in the text format of Prometheus, or of OpenMetrics if the client asks for it.
+/// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client requests it.
 #[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
 #[get("/metrics")]
 pub async fn metrics(request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
     exposition::respond(&request, &context.metrics.registry(&context.network))
 }
 
-/// The map as a page.
+/// Returns a web page that shows the map of the network.
 #[utoipa::path(tag = "network", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
 pub async fn front(context: Data<Context>) -> HttpResponse {

@@ -1,4 +1,4 @@
-//! The JSON of the registry: its members, and the map of the network.
+//! Builds the JSON responses of `GET /members` and `GET /network` from the member registry.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::registry::Listing;
 /// The members of the network.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Members {
-    /// In the order of their ids.
+    /// The members, sorted by id.
     pub members: Vec<MemberView>,
 }
 

@@ -39,7 +39,7 @@ impl FromStr for NodeUrl {
         }
         let guess = format!("http://{base}");
         let hint = if !base.contains("://") && is_base_url(&guess) { guess } else { "http://127.0.0.1:7701".into() };
-        Err(format!("the address of a node looks like {hint}"))
+        Err(format!("expected a node URL such as {hint}"))
     }
 }
 
@@ -64,8 +64,7 @@ impl FromStr for BlobRef {
         }
         let link = text.split('#').next().unwrap_or_default();
         let (path, query) = link.split_once('?').unwrap_or((link, ""));
-        let (node, id) =
-            path.split_once("/blobs/").ok_or("a link looks like http://127.0.0.1:7701/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8")?;
+        let (node, id) = path.split_once("/blobs/").ok_or("expected a blob link such as http://127.0.0.1:7701/blobs/ID")?;
         // A link may end in the file's name.
         let (id, name) = id.split_once('/').unwrap_or((id, ""));
         if matches!(name, "holders" | "qr" | "versions") {
@@ -102,7 +101,7 @@ impl FromStr for BlobName {
         match keys::split(path.split('?').next().unwrap_or_default()) {
             Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key { node: node.parse()?, path: path.to_owned() }),
             Some(_) if path.ends_with('/') => {
-                Err("this is the link of a folder; add ?zip to download all its files with curl or a browser".into())
+                Err("this link points to a folder; add ?zip to download all its files with curl or a browser".into())
             }
             Some(_) | None => text.parse().map(Self::Id),
         }

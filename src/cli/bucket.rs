@@ -1,4 +1,4 @@
-//! `bucket`: lists, creates and removes buckets, and makes them public.
+//! The `bucket` command: lists, creates and removes buckets, and makes them public.
 
 use std::str::FromStr;
 
@@ -23,15 +23,15 @@ pub struct BucketArgs {
 
 #[derive(Debug, Subcommand)]
 enum BucketCommand {
-    /// List the buckets, or a folder of one
+    /// List all buckets, or the contents of a bucket or folder
     Ls {
-        /// The bucket, and a folder in it
+        /// Bucket to list, optionally followed by a folder
         #[arg(value_name = "BUCKET[/FOLDER]")]
         folder: Option<KeyRef>,
         /// Also list the files in all subfolders
         #[arg(short, long, requires = "folder")]
         recursive: bool,
-        /// Print the node's JSON, one page per line
+        /// Print JSON, one page per line
         #[arg(long)]
         json: bool,
         #[command(flatten)]
@@ -45,12 +45,12 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Remove an empty bucket or delete a key, on every node
+    /// Remove an empty bucket, or delete a file from a bucket, on all nodes
     Rm {
-        /// The bucket, or a key or folder in it
+        /// Bucket, file or folder to remove
         #[arg(value_name = "BUCKET[/KEY]")]
         target: KeyRef,
-        /// Delete everything in that bucket or folder
+        /// Delete all files in the bucket or folder
         #[arg(short, long)]
         recursive: bool,
         #[command(flatten)]
@@ -127,7 +127,7 @@ impl Pages {
         let page: Value = client.json(&with_query(&self.path, &query)).await?;
         self.after = page["next"].as_str().map(Into::into);
         if self.after == Some(after) {
-            return Err(CommandError::Failed(format!("{} keeps sending the same page of the list", client.node)));
+            return Err(CommandError::Failed(format!("{} returned the same page of results twice", client.node)));
         }
         Ok(Some(page))
     }

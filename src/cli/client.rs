@@ -1,9 +1,8 @@
-//! The command line's HTTP client.
+//! The HTTP client that the commands use to call a node.
 //!
 //! 1. Connecting and waiting for response headers have timeouts. A body has no overall deadline, but must not stall for
 //!    longer than [`IDLE`].
-//! 2. A truncated body looks like a complete body to this client. So a caller that downloads a file compares its length
-//!    and hash with the values that the node announced.
+//! 2. This client cannot detect a truncated body, so callers must verify the length and hash of a download.
 //! 3. Redirects are not followed. Nodes send them only for folders, and a streamed upload could not be sent a second
 //!    time.
 //! 4. The token is sent only to the node given by `--node`, never to another host.
@@ -144,7 +143,7 @@ impl Client {
     pub(crate) fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CommandError> {
         serde_json::from_slice(body).map_err(|error| {
             let node = &self.node;
-            CommandError::Failed(format!("this version cannot read the response of {node} ({error}); is it a Gossip CDN node?"))
+            CommandError::Failed(format!("cannot parse the response from {node} ({error}); is it a Gossip CDN node?"))
         })
     }
 }
@@ -182,7 +181,7 @@ pub(crate) async fn refusal(response: ClientResponse) -> CommandError {
     let status = response.status();
     if let Some(elsewhere) = response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
         let elsewhere = printable(&String::from_utf8_lossy(elsewhere.as_bytes()));
-        return CommandError::Failed(format!("the node is at another address; set --node to the address in {elsewhere}"));
+        return CommandError::Failed(format!("the request was redirected to {elsewhere}; set --node to that server's base URL"));
     }
     let body = collect(response).await.unwrap_or_default();
     CommandError::of_status(status, explain(status, &body))

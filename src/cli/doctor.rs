@@ -1,4 +1,4 @@
-//! `doctor`: diagnoses a node and suggests fixes.
+//! The `doctor` command: diagnoses a node and suggests fixes.
 //!
 //! 1. Every check that finds a problem suggests a remedy.
 //! 2. A check that cannot get the information it needs reports unknown, which is neither a pass nor a failure.
@@ -136,15 +136,15 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
     let clock = Clock::new();
     match client.answer(client.read("/healthz").send()).await {
         Ok(response) => {
-            findings.push(Finding::fine("node", format!("{} answers", client.node)));
+            findings.push(Finding::fine("node", format!("{} is reachable", client.node)));
             let date = response.headers().get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
             let theirs = date.and_then(|date| date.duration_since(std::time::UNIX_EPOCH).ok());
             let ours = Duration::from_millis(clock.now().wall.0);
-            findings.push(theirs.map_or_else(|| Finding::unknown("clock", "the node sends no date"), |theirs| clocks(ours, theirs)));
+            findings.push(theirs.map_or_else(|| Finding::unknown("clock", "the node sent no Date header"), |theirs| clocks(ours, theirs)));
             true
         }
         Err(error) => {
-            let remedy = "start it with `gossip-cdn node`, or give its address with --node; a firewall may also block it";
+            let remedy = "start the node with `gossip-cdn node`, or set its address with --node; also check for a firewall";
             findings.push(Finding::fault("node", error.to_string(), remedy));
             false
         }
@@ -186,10 +186,10 @@ async fn ready(client: &Client) -> Finding {
 fn version(status: Result<&Value, &CommandError>) -> Finding {
     let ours = env!("CARGO_PKG_VERSION");
     match status.map(|status| status["version"].as_str()) {
-        Ok(Some(theirs)) if theirs == ours => Finding::fine("version", format!("the node and this command line both have version {ours}")),
+        Ok(Some(theirs)) if theirs == ours => Finding::fine("version", format!("the node and this client both have version {ours}")),
         Ok(Some(theirs)) => Finding::warning(
             "version",
-            format!("the node has version {theirs}, this command line {ours}"),
+            format!("the node has version {theirs}, but this client has version {ours}"),
             "upgrade the older one: some features do not work across versions",
         ),
         Ok(None) => Finding::unknown("version", "the node does not report its version"),
@@ -203,13 +203,13 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
         (Some(0), Some(0)) => Finding::fine("payloads", "no damage was found"),
         (Some(0), Some(found)) => Finding::warning(
             "payloads",
-            format!("{found} were found damaged since the node started, and have been repaired or are no longer needed"),
-            "check the disk of its data folder: it may damage more payloads",
+            format!("{found} damaged files were found since the node started; all are repaired or no longer needed"),
+            "check the disk that holds the node's data folder: it may be failing",
         ),
         (Some(missing), _) => Finding::fault(
             "payloads",
-            format!("{missing} are damaged, and no other node has sent a good copy yet"),
-            "start a node that has a good copy, or upload the same bytes again; the node keeps requesting them",
+            format!("{missing} stored files are damaged, and no other node has sent a good copy yet"),
+            "start a node that has a good copy, or upload the same files again; the node keeps trying to repair them",
         ),
         (None, _) => Finding::unknown("payloads", "the node does not report whether payloads are damaged"),
     }
@@ -217,19 +217,21 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
 
 /// Whether the payloads of this node have their copies.
 fn copies(placement: &Value) -> Finding {
-    let Some(copies) = placement["copies"].as_str() else { return Finding::unknown("copies", "the node does not report this information") };
+    let Some(copies) = placement["copies"].as_str() else {
+        return Finding::unknown("copies", "the node does not report its replication status");
+    };
     let [kept, space, short, open] = ["kept_bytes", "space", "short", "open"].map(|name| placement[name].as_u64().unwrap_or(0));
     let detail = format!("copies={copies}; the node uses {} of its {} capacity", bytes(kept), bytes(space));
     if short > 0 {
-        let remedy = "start the nodes that are down; otherwise nodes with free space replace their copies after the `away` time \
-            (see `gossip-cdn settings`)";
-        Finding::warning("copies", format!("{detail}; {short} payloads have too few copies"), remedy)
+        let remedy = "start the nodes that are down; otherwise their data is re-replicated to nodes with free space \
+                      after the `away` timeout (see `gossip-cdn settings`)";
+        Finding::warning("copies", format!("{detail}; {short} stored files have too few copies"), remedy)
     } else if placement["draining"] == true {
-        Finding::warning("copies", format!("{detail}; it is being drained"), "`gossip-cdn drain` reports when it can be shut down")
+        Finding::warning("copies", format!("{detail}; the node is being drained"), "`gossip-cdn drain` shows the progress")
     } else if kept > space - space / 10 {
         Finding::warning("copies", format!("{detail}, so it is nearly full"), "delete blobs, raise --space, or add a node")
     } else if open > 0 || placement["sweeping"] == true {
-        Finding::unknown("copies", format!("{detail}; it is still counting or moving copies"))
+        Finding::unknown("copies", format!("{detail}; replication checks or transfers are still in progress"))
     } else {
         Finding::fine("copies", detail)
     }
@@ -238,7 +240,7 @@ fn copies(placement: &Value) -> Finding {
 fn object_store(shown: &Value) -> Option<Finding> {
     let [there, cached, unsent] = ["bytes", "cached_bytes", "unsent_bytes"].map(|name| bytes(shown[name].as_u64().unwrap_or(0)));
     let detail = format!("holds {there}, of which {cached} are cached on the local disk; {unsent} are waiting to be uploaded");
-    let remedy = "see the node's log for the reason; the node keeps retrying, and accepts uploads while its disk has room";
+    let remedy = "see the node's log for the reason; the node keeps retrying, and accepts uploads until its disk is full";
     Some(match shown["failing"].as_bool()? {
         true => Finding::fault("payloads", format!("the object store is failing; it {detail}"), remedy),
         false => Finding::fine("payloads", format!("the object store {detail}")),
@@ -261,8 +263,8 @@ fn disk(status: Result<&Value, &CommandError>) -> Finding {
 }
 
 fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &CommandError>) -> Finding {
-    let remedy = "see `gossip-cdn members`; check that those nodes are running and reachable at the addresses they advertise \
-                  (--advertise); use `gossip-cdn forget ID` for those that will not come back";
+    let remedy = "see `gossip-cdn members`; check that the nodes are running and reachable at the addresses they advertise \
+                  (--advertise); use `gossip-cdn forget ID` for nodes that are permanently gone";
     let found = match found {
         Ok(found) => found,
         Err(error) => return Finding::fault("members", error.to_string(), remedy),
@@ -270,25 +272,25 @@ fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &Command
     if let Some(why) = status.ok().and_then(|status| status["refused"].as_str()) {
         let remedy = "data written to this node is not replicated. To rejoin a closed network, restart the node with --join and a new \
                       invitation; if it was expelled, also give it an empty data folder";
-        return Finding::fault("members", format!("other nodes refuse this one: {why}"), remedy);
+        return Finding::fault("members", format!("other nodes refuse this node: {why}"), remedy);
     }
     let count = |state: &str| entries(found, "members").filter(|member| member["state"] == state).count();
     let detail = format!("{} alive, {} suspect, {} dead, {} left", count("alive"), count("suspect"), count("dead"), count("left"));
     let overbooked = entries(found, "members").filter(|member| member["overbooked"] == true);
     let overbooked: Vec<&str> = overbooked.filter_map(|member| member["id"].as_str()).collect();
     if !overbooked.is_empty() {
-        let detail = format!("{detail}: an invitation was used more often than it allows, by these nodes: {}", overbooked.join(", "));
-        Finding::warning("members", detail, "if you do not recognise one of them, remove it with `gossip-cdn expel ID`")
+        let detail = format!("{detail}; more nodes joined with an invitation than it allows: {}", overbooked.join(", "));
+        Finding::warning("members", detail, "if you do not recognise one of these nodes, remove it with `gossip-cdn expel ID`")
     } else if let Some(address) = shared_address(found) {
-        let remedy = "give each node its own address with --advertise: only one of them is reachable at a shared address";
+        let remedy = "give each node its own address with --advertise: only one node is reachable at a shared address";
         Finding::warning("members", format!("{detail}: several nodes advertise {address}"), remedy)
     } else if count("suspect") + count("dead") > 0 {
         Finding::warning("members", detail, remedy)
     } else if count("alive") + count("left") < 2 {
         let is_closed = status.is_ok_and(|status| status["closed"] == true);
-        let open = "a single node keeps a single copy: start another one with the same --bootstrap and --cluster";
+        let open = "data is not replicated: start a second node with the same --bootstrap and --cluster";
         let remedy = if is_closed {
-            "a single node keeps a single copy: run `gossip-cdn invite` on the founder's node to add another one"
+            "data is not replicated: to add a node, run `gossip-cdn invite` on the node that created the network"
         } else {
             open
         };
@@ -308,7 +310,7 @@ fn shared_address(found: &Value) -> Option<&str> {
 /// Whether messages reach all nodes.
 fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &CommandError>) -> Finding {
     let (Ok(status), Ok(members)) = (status, members) else {
-        return Finding::unknown("messages", "the node does not report this information");
+        return Finding::unknown("messages", "cannot read the node's status or member list");
     };
     let (epoch, history) = (&status["epoch"], &status["history"]);
     let (Some(delivered), Some(pending)) = (history["messages"].as_u64(), history["pending"].as_u64()) else {
@@ -323,7 +325,7 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
     let forks: Vec<String> = entries(history, "forks").map(fork).collect();
     if !forks.is_empty() {
         let remedy = "a node violated the protocol, or a voter's folder was restored without --restored. Do not rely on the order \
-            of messages from that slot on; see \"When the history has forked\" in docs/running.md";
+            of messages from that log position on; see \"When the history has forked\" in docs/running.md";
         return Finding::fault("messages", format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
     }
     let votes = |member: &Value| entries(epoch, "voters").any(|voter| *voter == member["id"]);
@@ -331,8 +333,8 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
     let (all, alive, suspect) = (entries(epoch, "voters").count(), count("alive"), count("suspect"));
     let detail = format!("{detail}; {alive} of {all} voters alive");
     if alive + suspect <= all / 2 {
-        let remedy = "start those nodes again: messages are kept, and delivered when more than half of the voters are back. \
-                      If their disks are lost, docs/running.md explains how to begin a new history";
+        let remedy = "restart the voting nodes that are down: messages stay pending until a majority of the voters is \
+                      running. If their disks are lost, docs/running.md explains how to create a new message history";
         Finding::fault("messages", detail, remedy)
     } else if alive <= all / 2 {
         Finding::unknown("messages", format!("{detail}, {suspect} suspect: check again in half a minute"))
@@ -343,7 +345,7 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
     } else if status["synchronised"] == false {
         Finding::unknown("messages", format!("{detail}; the node is fetching the messages that it missed"))
     } else if alive < all && alive <= all / 2 + 1 {
-        let remedy = "start the voters that are down. `gossip-cdn forget ID` lets other nodes replace voters that are lost";
+        let remedy = "start the voters that are down. If one is permanently gone, run `gossip-cdn forget ID` so that it can be replaced";
         Finding::warning("messages", format!("{detail}: if one more voter stops, messages can no longer be delivered"), remedy)
     } else {
         Finding::fine("messages", detail)
@@ -355,7 +357,7 @@ fn fork(fork: &Value) -> String {
     let slot = fork["slot"].as_u64().map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
     let ballot = fork["ballot"].as_u64().zip(fork["coordinator"].as_str());
     let ballot =
-        ballot.map(|(round, node)| format!(" (this node got its version from coordinator {node}, in ballot {round})")).unwrap_or_default();
+        ballot.map(|(round, node)| format!(" (this node's messages came from coordinator {node}, in ballot {round})")).unwrap_or_default();
     format!("node {} and this node have different messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
 }
 
@@ -369,8 +371,9 @@ fn bootstraps(status: Result<&Value, &CommandError>) -> Vec<Finding> {
         // Known members work without it, so this is no error of the node.
         Some(false) => Finding::warning(
             "bootstrap",
-            format!("the node could not register at {address}; it tries again within a minute"),
-            "new nodes cannot join without it: start `gossip-cdn bootstrap` there with the nodes' --cluster, or correct their --bootstrap",
+            format!("the node could not register at {address}; it will retry within a minute"),
+            "new nodes need the bootstrap node to join: run `gossip-cdn bootstrap` at that address with the same \
+             --cluster, or correct --bootstrap",
         ),
         None => Finding::unknown("bootstrap", format!("the node has not registered at {address} yet")),
     };
@@ -423,7 +426,7 @@ mod tests {
         let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
         let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
         let finding = history(Ok(&status), Ok(&json!({})));
-        let said = "node a and this node have different messages in slot 7 (this node got its version from coordinator c, in ballot 2); \
+        let said = "node a and this node have different messages in slot 7 (this node's messages came from coordinator c, in ballot 2); \
              node b and this node have different messages in a slot";
         assert!(finding.verdict == Verdict::Fault && finding.detail.ends_with(said), "{finding:?}");
     }

@@ -1,10 +1,10 @@
-//! Why a command failed, and its exit code.
+//! The errors of client commands, and the exit codes that they map to.
 //!
 //! | code | meaning |
 //! |---|---|
-//! | 0 | done |
-//! | 1 | failed |
-//! | 2 | called wrongly |
+//! | 0 | success |
+//! | 1 | general failure |
+//! | 2 | invalid usage |
 //! | 3 | not found, or deleted |
 //! | 4 | conflict: a precondition does not hold |
 //! | 5 | the node cannot be reached |
@@ -64,7 +64,7 @@ impl CommandError {
     /// A request that got no answer.
     pub(crate) fn of_send(node: &NodeUrl, error: &SendRequestError) -> Self {
         if let SendRequestError::Url(url) = error {
-            return Self::Usage(format!("{node} is not the address of a node: {url}"));
+            return Self::Usage(format!("{node} is not a valid node URL: {url}"));
         }
         if let SendRequestError::Body(body) = error {
             return Self::Failed(body.to_string());
@@ -73,8 +73,8 @@ impl CommandError {
             && why.get_ref().is_some_and(|why| why.is::<rustls::Error>())
         {
             return Self::Unreachable(format!(
-                "there is no secure connection to {node}: {why}; if you trust it, add its certificate authority to this machine's trust \
-                 store, or set SSL_CERT_FILE to a file that contains it"
+                "cannot establish a TLS connection to {node}: {why}; if you trust the node, add its certificate \
+                 authority to this machine's trust store, or set SSL_CERT_FILE to a file that contains it"
             ));
         }
         Self::Unreachable(format!("cannot reach {node}: {error}; is the node running? (--node URL or GOSSIP_CDN_NODE sets its address)"))

@@ -2,8 +2,8 @@
 //!
 //! 1. A download is written to `NAME.part` (the part file). It is renamed to `NAME` only when its content matches the
 //!    hash in the node's list of versions.
-//! 2. A part file is always a prefix of the blob, even if several nodes send ranges in parallel. So its length is the
-//!    offset at which to resume.
+//! 2. A part file is always a prefix of the blob, even if several nodes send ranges in parallel, so a download resumes
+//!    at the end of the part file.
 //! 3. A failed download leaves the part file for the next attempt, and touches no other file. Only bytes that are known
 //!    to be wrong are removed.
 //! 4. With `-o DIR/`, the file name comes from whoever uploaded the blob. Such a download never overwrites a different
@@ -38,13 +38,13 @@ const EXTENSION_MAX: usize = 20;
 /// Arguments of `get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Ids or links
+    /// Ids or links of the blobs to download
     #[arg(required = true, value_name = "ID|LINK")]
     blobs: Vec<BlobName>,
-    /// Output file, a folder in which blobs keep their names (DIR/ creates it), or - for standard output (the default)
+    /// Output file or folder, or - for standard output (the default). A path that ends in / is created as a folder
     #[arg(short, long, value_name = "FILE|DIR")]
     output: Option<PathBuf>,
-    /// Nodes to fetch ranges from in parallel, separated by commas
+    /// Download from these nodes in parallel (comma-separated)
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     from: Vec<NodeUrl>,
     #[command(flatten)]
@@ -125,7 +125,7 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
 fn destination(output: Option<PathBuf>, blobs: usize) -> Result<Destination, CommandError> {
     match output {
         Some(path) if path.to_string_lossy().ends_with(is_separator) => {
-            std::fs::create_dir_all(&path).map_err(|error| CommandError::of_file("make", &path, &error))?;
+            std::fs::create_dir_all(&path).map_err(|error| CommandError::of_file("create", &path, &error))?;
             Ok(Destination::Folder(path))
         }
         Some(path) if path.is_dir() => Ok(Destination::Folder(path)),
@@ -147,7 +147,7 @@ async fn one(screen: &Screen, nodes: &[Client], blob: &BlobRef, destination: &De
             Destination::StandardOutput => {
                 if is_watched() && !wanted.media_type.starts_with("text/") {
                     return Err(CommandError::Usage(format!(
-                        "{} is not text and would garble the terminal: use -o FILE, or -o . to keep its name",
+                        "{} is not text and would garble the terminal: use -o FILE, or -o . to save it under its own name",
                         blob.id
                     )));
                 }
@@ -191,14 +191,14 @@ async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, Comman
             Err(error) => first_fault.get_or_insert(error),
         };
     }
-    Err(first_fault.unwrap_or_else(|| CommandError::Usage("--from lists no node".into())))
+    Err(first_fault.unwrap_or_else(|| CommandError::Usage("--from requires at least one node".into())))
 }
 
 impl WantedBlob {
     fn from_listing(blob: &BlobRef, listing: VersionList) -> Result<Self, CommandError> {
         let version = blob.version.unwrap_or(listing.winner);
         let entry = listing.versions.into_iter().find(|entry| entry.version == version);
-        let entry = entry.ok_or_else(|| CommandError::NotFound(format!("{} has no live version {version}", blob.id)))?;
+        let entry = entry.ok_or_else(|| CommandError::NotFound(format!("{} has no current version {version}", blob.id)))?;
         if entry.deleted {
             return Err(CommandError::NotFound(format!("{} is deleted; `gossip-cdn versions {}` lists its versions", blob.id, blob.id)));
         }
@@ -239,7 +239,7 @@ async fn through(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, output:
         }
         Err(error) => Err(error),
         Ok(()) if wanted.blake3 == hash? => Ok(()),
-        Ok(()) => Err(CommandError::Failed(format!("the bytes of {} do not match their hash: discard the output", wanted.id)).into()),
+        Ok(()) => Err(CommandError::Failed(format!("the data of {} does not match its hash: discard the output", wanted.id)).into()),
     }
 }
 
@@ -273,7 +273,7 @@ async fn into_file(screen: &Screen, nodes: &[Client], wanted: &WantedBlob, targe
         }
         part.remove()?;
         if resumed == 0 {
-            return Err(CommandError::Failed(format!("the bytes of {} do not match their hash, so they were discarded", wanted.id)).into());
+            return Err(CommandError::Failed(format!("the data of {} does not match its hash and was discarded", wanted.id)).into());
         }
         screen.note(&format!("the partial download of {} does not match the blob; starting over", target.display()));
     }

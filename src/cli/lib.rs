@@ -1,4 +1,4 @@
-//! The client commands of the command line, such as `put`, `get` and `doctor`.
+//! The client subcommands of `gossip-cdn`, such as `put`, `get` and `doctor`.
 //!
 //! They use only the public routes of a node, and do nothing that curl could not do. Results go to standard output;
 //! notes and progress bars go to standard error.
@@ -57,16 +57,16 @@ pub enum ClientCommand {
     /// List blobs, except those in buckets
     #[command(alias = "list", after_help = "Example: gossip-cdn ls --name photo --all")]
     Ls(list::LsArgs),
-    /// Delete blobs, on every node
+    /// Delete blobs from all nodes
     #[command(alias = "delete", after_help = "Example: gossip-cdn rm 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Rm(list::RmArgs),
     /// List, create and remove buckets, and make them public
     #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
-    /// List the live versions of a blob and explain which one is served
+    /// List the current versions of a blob and explain which one is served
     #[command(after_help = "Example: gossip-cdn versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Versions(list::BlobArgs),
-    /// List the nodes that hold a blob durably
+    /// List the nodes that have a durable copy of a blob
     #[command(after_help = "Example: gossip-cdn holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Holders(list::BlobArgs),
     /// Send a message to all nodes, which keep it in their history permanently; prints the message's id
@@ -77,7 +77,7 @@ pub enum ClientCommand {
     /// Read the message history
     #[command(after_help = "Example: gossip-cdn history --follow")]
     History(messages::HistoryArgs),
-    /// Move a node from its message history to another one that it has discovered
+    /// Switch a node to another message history, for example after two networks were joined
     #[command(after_help = "Example: gossip-cdn adopt-history 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     AdoptHistory(messages::AdoptArgs),
     /// Show the status of a node
@@ -89,31 +89,31 @@ pub enum ClientCommand {
     /// Remove dead or departed members from the member list of every node
     #[command(after_help = "Example: gossip-cdn forget 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Forget(network::ForgetArgs),
-    /// Invite nodes or another owner to a closed network; prints the command to run there
+    /// Invite nodes or another owner to a closed network; prints the command to run on the new nodes
     #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d\n         gossip-cdn invite --owner ada")]
     Invite(owners::InviteArgs),
-    /// Permanently expel nodes or a guest from a closed network
+    /// Permanently expel nodes, or a guest owner and all its nodes, from a closed network
     #[command(after_help = "Example: gossip-cdn expel 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Expel(owners::ExpelArgs),
-    /// Back up the owner key, which is needed to invite and expel
+    /// Back up the owner key, which is needed to invite and expel nodes
     #[command(after_help = "Example: gossip-cdn key backup > owner.key")]
     Key(owners::KeyArgs),
     /// Create and print a token for a client of your closed network
     #[command(after_help = "Example: gossip-cdn token --may read,write --for 30d --bytes 10G --name laptop")]
     Token(tokens::TokenArgs),
-    /// List the tokens of your nodes
+    /// List the tokens that your nodes have issued
     #[command(after_help = "Example: gossip-cdn tokens")]
     Tokens(tokens::TokensArgs),
-    /// Revoke tokens, on all your nodes
+    /// Revoke tokens on all your nodes
     #[command(after_help = "Example: gossip-cdn revoke 5f0a9fa17c1c8d6e")]
     Revoke(tokens::RevokeArgs),
     /// Print a temporary link that opens a blob without a token
     #[command(after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 7d")]
     Share(tokens::ShareArgs),
-    /// Verify every payload on a node, and fetch damaged ones again
+    /// Verify all data stored on a node, and repair damaged files from other nodes
     #[command(after_help = "Example: gossip-cdn scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
-    /// Show or change how many nodes keep each blob, and when an absent node's copies are replaced
+    /// Show or change the replication factor, and the delay before an offline node's data is re-replicated
     #[command(after_help = "Example: gossip-cdn settings copies=2 away=30m")]
     Settings(placement::SettingsArgs),
     /// Move a node's copies to the other nodes, and wait until it can be shut down
@@ -131,8 +131,7 @@ struct Connection {
     /// Base URL of the node to connect to
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE", default_value = "http://127.0.0.1:7701")]
     node: NodeUrl,
-    /// Token for that node: one that `gossip-cdn token` printed, or the content of its admin-token or --write-token
-    /// file
+    /// Access token: the output of `gossip-cdn token`, or the content of the node's admin-token or --write-token file
     #[arg(long, value_name = "TOKEN", env = "GOSSIP_CDN_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `ls`, `rm`, `versions`, `holders`: commands about blobs.
+//! The commands that list, delete and inspect blobs: `ls`, `rm`, `versions` and `holders`.
 
 use std::fmt::Display;
 
@@ -19,10 +19,10 @@ pub(super) const PAGE: u32 = 1000;
 /// Arguments of `ls`.
 #[derive(Debug, Args)]
 pub struct LsArgs {
-    /// Order of the list [default: newest; with --name: name]
+    /// Sort order [default: newest; with --name: name]
     #[arg(long, value_parser = ["newest", "name", "id"])]
     order: Option<String>,
-    /// Only blobs whose file name has a word with this prefix
+    /// List only blobs whose file name contains a word that starts with WORD
     #[arg(long, value_name = "WORD")]
     name: Option<String>,
     /// List deleted blobs instead, newest first
@@ -31,13 +31,13 @@ pub struct LsArgs {
     /// Maximum number of blobs to list; a node returns up to 1000 per page
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
-    /// Continue after this cursor, from the note below a list or the `next` of --json
+    /// Continue from this cursor, which is printed after an incomplete list (with --json: the `next` field)
     #[arg(long, value_name = "CURSOR")]
     after: Option<String>,
-    /// List everything, page after page
+    /// List all blobs, not only the first page
     #[arg(long, conflicts_with = "limit")]
     all: bool,
-    /// Print the node's JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub struct LsArgs {
 /// Arguments of `rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
-    /// Ids or links (only a link's id is used: the node given by --node deletes the blob, and the deletion replicates)
+    /// Ids or links of the blobs to delete. The deletion is always sent to --node, even if a link names another node
     #[arg(required = true, value_name = "ID|LINK")]
     blobs: Vec<BlobName>,
     #[command(flatten)]
@@ -57,10 +57,10 @@ pub struct RmArgs {
 /// Arguments of commands about one blob.
 #[derive(Debug, Args)]
 pub struct BlobArgs {
-    /// Id or link
+    /// Id or link of the blob
     #[arg(value_name = "ID|LINK")]
     blob: BlobName,
-    /// Print the node's JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -105,7 +105,7 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
             break;
         }
         if !moved {
-            return Err(CommandError::Failed(format!("{} keeps sending the same page of the list", client.node)));
+            return Err(CommandError::Failed(format!("{} returned the same page of results twice", client.node)));
         }
     }
     if json {
@@ -194,7 +194,7 @@ pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let rows: Vec<_> = entries(&found, "holders").map(|holder| vec![text_of(holder, "id"), text_of(holder, "address")]).collect();
     screen.raw(&table(&rows))?;
     screen.note(&format!(
-        "{} of {} live members are known to hold version {}; {} others were queried",
+        "{} of {} live members are known to hold version {}; {} other nodes were queried",
         rows.len(),
         text_of(&found, "members"),
         text_of(&found, "version"),

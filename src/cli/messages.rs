@@ -1,4 +1,4 @@
-//! `say`, `history`, `adopt-history`: the message history.
+//! The commands for the message history (the replicated log of messages): `say`, `history` and `adopt-history`.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -30,20 +30,20 @@ const MEETING: u32 = 5;
 /// Arguments of `say`.
 #[derive(Debug, Args)]
 pub struct SayArgs {
-    /// The message; - reads it from standard input
+    /// Message text, or - to read it from standard input
     #[arg(value_name = "TEXT")]
     text: String,
-    /// Assign a sequence number that is the same on every node, and wait for it; otherwise the message is only ordered
-    /// after those that its node had seen
+    /// Deliver the message in the same order on all nodes (total order), and wait for its sequence number. The default
+    /// is causal order
     #[arg(long)]
     ordered: bool,
-    /// Wait until it is delivered, for at most this many seconds; an ordered message is always waited for
+    /// Wait up to this many seconds for the message to be delivered; --ordered always waits
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "10")]
     wait: Option<f64>,
-    /// Media type
+    /// Media type of the message
     #[arg(long = "type", value_name = "TYPE", default_value = "text/plain; charset=utf-8")]
     media_type: String,
-    /// Print the node's JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -53,13 +53,13 @@ pub struct SayArgs {
 /// Arguments of `history`.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
-    /// Then show new messages as the node delivers them, until interrupted
+    /// Keep running, and print new messages as they are delivered
     #[arg(long, conflicts_with = "pending")]
     follow: bool,
-    /// Continue after this cursor, from the `cursor` of --json
+    /// Start after the message with this cursor (the `cursor` field in the --json output)
     #[arg(long, value_name = "CURSOR")]
     after: Option<String>,
-    /// List messages that the node knows but has not delivered
+    /// List messages that the node has received but not yet delivered
     #[arg(long)]
     pending: bool,
     /// Print the JSON of each message, one per line
@@ -72,7 +72,7 @@ pub struct HistoryArgs {
 /// Arguments of `adopt-history`.
 #[derive(Debug, Args)]
 pub struct AdoptArgs {
-    /// Id of the history to join, from the `apart` field of `status`
+    /// Id of the history to join, as shown by `gossip-cdn doctor` or under `history.apart` in `gossip-cdn status --all`
     #[arg(value_name = "ID")]
     history: Uuid,
     #[command(flatten)]
@@ -103,7 +103,7 @@ pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     screen.line(&if json { said.to_string() } else { text_of(&said, "id") })?;
     if !delivered && wait.is_some() {
         return Err(CommandError::Failed(
-            "the message is durable on that node, but not delivered yet; `history --pending` lists it".into(),
+            "the message is stored on the node but not delivered yet; `gossip-cdn history --pending` lists it".into(),
         ));
     }
     Ok(Tally::default())

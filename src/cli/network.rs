@@ -1,4 +1,4 @@
-//! `status`, `members`, `forget`: the status of a node, and the members that it knows.
+//! The commands that show a node's status and manage its member list: `status`, `members` and `forget`.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub struct StatusArgs {
     /// Show every value and counter
     #[arg(long)]
     all: bool,
-    /// Print the node's JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub struct MembersArgs {
     /// Refresh every second, until interrupted
     #[arg(long)]
     watch: bool,
-    /// Print the node's JSON; with --watch, one line per second
+    /// Print JSON; with --watch, one line per second
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -61,7 +61,7 @@ pub struct MembersArgs {
 /// Arguments of `forget`.
 #[derive(Debug, Args)]
 pub struct ForgetArgs {
-    /// Node ids, as `members` lists them
+    /// Node ids, as shown by `gossip-cdn members`
     #[arg(required = true, value_name = "ID")]
     members: Vec<NodeId>,
     #[command(flatten)]

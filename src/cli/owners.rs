@@ -1,4 +1,4 @@
-//! `invite`, `expel`, `key`: the commands that use an owner's key in a closed network.
+//! The commands that control who belongs to a closed (invitation-only) network: `invite`, `expel` and `key`.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -24,10 +24,11 @@ pub struct InviteArgs {
     /// How long the invitation is valid, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "24h")]
     span: Span,
-    /// Invite another person as a guest. A guest reads all blobs, cannot change yours, and invites its own nodes
+    /// Invite another person as a guest owner. Guests can read all blobs and add their own nodes, but cannot change
+    /// your blobs
     #[arg(long, value_name = "NAME", value_parser = name)]
     owner: Option<String>,
-    /// Let the guest's nodes vote on messages. One dishonest voter can fork or stop the message history
+    /// Let the guest's nodes vote on the order of messages. One dishonest voter can fork or stop the message history
     #[arg(long, requires = "owner")]
     vote: bool,
     #[command(flatten)]
@@ -37,7 +38,7 @@ pub struct InviteArgs {
 /// Arguments of `expel`.
 #[derive(Debug, Args)]
 pub struct ExpelArgs {
-    /// Node ids or names of guests, as `members` lists them
+    /// Node ids or guest names, as shown by `gossip-cdn members`
     #[arg(required = true, value_name = "ID|OWNER")]
     expelled: Vec<Expelled>,
     #[command(flatten)]
@@ -67,10 +68,7 @@ impl FromStr for Expelled {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse()
-            .map(Self::Node)
-            .or_else(|_| name(text).map(Self::Guest))
-            .map_err(|_| "this is neither a node id nor the name of a guest")
+        text.parse().map(Self::Node).or_else(|_| name(text).map(Self::Guest)).map_err(|_| "expected a node id or a guest name")
     }
 }
 
@@ -93,8 +91,8 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let answer = post(&connection.admin().await, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
     screen.note(&format!(
-        "Run this on {place} before {}, with --listen and --data. A node that has joined stays a member until you expel it. Anyone who \
-         has this text can join, so send it over a private channel.",
+        "Run this command on {place} before {}, with --listen and --data. A node that has joined stays a member until \
+         you expel it. Anyone who has the invitation can join, so send it over a private channel.",
         text_of(&answer, "until")
     ));
     Ok(Tally::default())
@@ -116,8 +114,8 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
                 let its = entries(&members, "members").filter(|member| member["owner"] == **name);
                 let patterns: BTreeSet<String> = its.map(|member| format!(" -e {}", text_of(member, "owner_number"))).collect();
                 let done = format!(
-                    "All nodes of {name} are expelled. They keep their copies. The blobs of {name} stay until you delete them; \
-                     `gossip-cdn ls --all | grep{}` lists them.",
+                    "All nodes of {name} are expelled. They still have their copies of blobs. The blobs of {name} \
+                     remain until you delete them; `gossip-cdn ls --all | grep{}` lists them.",
                     String::from_iter(patterns)
                 );
                 (format!("/owners/{name}/expel"), done)
@@ -133,8 +131,8 @@ pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
     let KeyCommand::Backup(connection) = arguments.command;
     screen.line(&text_of(&post(&connection.admin().await, "/key/backup").await?, "key"))?;
     screen.note(
-        "Keep this line secret, and store it away from this machine. It never expires. A node started with `--join FILE`, with this line \
-         in the file, can invite and expel as you do. The backup lists the current members. Make a new one when they change.",
+        "Keep this key secret, and store it away from this machine. It never expires. To restore it, save it in a \
+         file and start a node with `--join FILE`. The backup lists the current members. Make a new one when they change.",
     );
     Ok(Tally::default())
 }

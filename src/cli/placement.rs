@@ -1,5 +1,4 @@
-//! `settings` and `drain`: setting a network's replication factor, and moving all copies off a node, for example to
-//! decommission it.
+//! The `settings` command, which sets the replication factor, and the `drain` command, which moves all data off a node.
 
 use std::time::Duration;
 
@@ -22,10 +21,11 @@ const TOLD_EVERY: u32 = 10;
 /// Arguments of `settings`.
 #[derive(Debug, Args)]
 pub struct SettingsArgs {
-    /// copies=N or copies=all: how many nodes keep each blob. away=TIME: when an absent node's copies are replaced
+    /// copies=N or copies=all: how many nodes keep each blob. away=TIME: how long a node may be offline before its data
+    /// is re-replicated
     #[arg(value_name = "NAME=VALUE", value_parser = setting)]
     changes: Vec<(&'static str, Option<String>)>,
-    /// Print the node's JSON, which also shows the space that each node offers
+    /// Print JSON, which also shows the space that each node offers
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -82,7 +82,7 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: Drain
         if asked % TOLD_EVERY == 0 {
             let kept = number(&shown, "kept");
             let why = if std::mem::replace(&mut told, kept) == kept { delays(&shown) } else { String::new() };
-            screen.note(&format!("{kept} payloads ({}) are left{why}", bytes(number(&shown, "kept_bytes"))));
+            screen.note(&format!("{kept} files ({}) are left to move{why}", bytes(number(&shown, "kept_bytes"))));
         }
         tokio::time::sleep(ASK).await;
         shown = client.json("/-/placement").await?;

@@ -5,8 +5,8 @@
 //! 2. Links are printed in the order in which the files were given. Each link is printed as soon as its own upload and
 //!    all earlier uploads are done.
 //! 3. The bytes are hashed while they are sent, and the result is compared with the hash that the node reports.
-//! 4. A blob stores only the last component of its file's path. So that the user can tell files apart, the whole path
-//!    is printed next to the link on a terminal and in JSON. In a pipe, each line has only the link.
+//! 4. A blob stores only the file's name, not its path. The path is printed next to the link on a terminal and in JSON
+//!    output. When the output is piped, each line has only the link.
 //!
 //! With `--to`, files go into a bucket and keep their folders: see [`folder`].
 
@@ -56,7 +56,7 @@ pub struct PutArgs {
     /// Files, folders (uploaded recursively, except hidden files), or - for standard input
     ///
     /// A blob's file name is the last component of its path. On a terminal the path is printed after each link, and
-    /// --json has it as "path"; in a pipe, each line is only a link
+    /// --json includes it as "path"; piped output has only the links
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Upload into this folder of a bucket, and print one link. Files keep their paths relative to the given folders,
@@ -66,10 +66,10 @@ pub struct PutArgs {
     /// Allow anyone to read and list the whole bucket
     #[arg(long, requires = "to")]
     public: bool,
-    /// Nodes that must hold each blob durably before it counts as done
+    /// Wait until this many nodes have a durable copy of each blob
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     copies: Option<u64>,
-    /// Seconds to wait for the copies; the blob is stored and replicated in any case
+    /// Seconds to wait for --copies; replication continues after a timeout
     #[arg(long, value_name = "SECONDS", requires = "copies")]
     timeout: Option<u64>,
     /// File name of the blob [default: the last component of the path]
@@ -111,7 +111,7 @@ impl Stored {
     /// The fault to report if fewer nodes have it than were asked for.
     fn lacks_copies(&self, order: &UploadOrder) -> Option<CommandError> {
         let (copies, wanted) = self.copies.zip(order.copies).filter(|(copies, wanted)| copies < wanted)?;
-        Some(CommandError::Failed(format!("{} is on {copies} of {wanted} nodes so far, and is still replicating", printable(&self.url))))
+        Some(CommandError::Failed(format!("{} is stored on {copies} of {wanted} nodes, and is still replicating", printable(&self.url))))
     }
 }
 

@@ -1,4 +1,4 @@
-//! `scrub`: asks a node to verify all its payloads, and waits for the result.
+//! The `scrub` command: asks a node to verify all its stored data against the hashes, and waits for the result.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
         tally.add(CommandError::Failed(format!("{missing} payloads are damaged, and no other node has sent a good copy yet")));
     }
     if records > 0 {
-        tally.add(CommandError::Failed(format!("{records} records are damaged: restart the node to repair them")));
+        tally.add(CommandError::Failed(format!("{records} metadata records are damaged: restart the node to repair them")));
     }
     Ok(tally)
 }

@@ -1,4 +1,5 @@
-//! `token`, `tokens`, `revoke`, `share`: client credentials and shared links in a closed network.
+//! The commands that manage access tokens and shared links in a closed network: `token`, `tokens`, `revoke` and
+//! `share`.
 
 use awc::http::Method;
 use clap::Args;
@@ -17,7 +18,8 @@ use super::{Connection, Outcome};
 /// Arguments of `token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// Permissions, comma-separated: read, write (upload and replace), delete, admin (all of these, members and tokens)
+    /// Permissions, comma-separated: read, write (upload and replace), delete, admin (everything, including managing
+    /// members and tokens)
     #[arg(long, value_name = "RIGHTS", default_value = "read,write")]
     may: Rights,
     /// How long the token is valid, such as 90m, 24h or 365d
@@ -29,10 +31,10 @@ pub struct TokenArgs {
     /// Name to show in `gossip-cdn tokens`
     #[arg(long)]
     name: Option<String>,
-    /// Print an access key and a secret instead; they also work as user and password for HTTP Basic authentication
+    /// Create an S3 access key and secret instead of a token; they also work for HTTP Basic authentication
     #[arg(long)]
     s3: bool,
-    /// Print the node's JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -42,7 +44,7 @@ pub struct TokenArgs {
 /// Arguments of `tokens`.
 #[derive(Debug, Args)]
 pub struct TokensArgs {
-    /// Print the node's JSON
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -52,7 +54,7 @@ pub struct TokensArgs {
 /// Arguments of `revoke`.
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
-    /// Ids as `tokens` lists them, access keys, or whole tokens
+    /// Token ids (see `gossip-cdn tokens`), access keys, or complete tokens
     #[arg(required = true, value_name = "ID|TOKEN", value_parser = parse_id)]
     ids: Vec<GrantId>,
     #[command(flatten)]
@@ -62,7 +64,7 @@ pub struct RevokeArgs {
 /// Arguments of `share`.
 #[derive(Debug, Args)]
 pub struct ShareArgs {
-    /// Id or link
+    /// Id or link of the blob
     #[arg(value_name = "ID|LINK")]
     blob: BlobName,
     /// How long the link is valid, such as 90m, 24h or 30d
@@ -86,13 +88,13 @@ pub(crate) async fn issue(screen: &Screen, arguments: TokenArgs) -> Outcome {
     let (printed, usage) = match s3 {
         true => (
             format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}"),
-            "Give the pair to an S3 client, or use it as in `curl -u KEY:SECRET`. It is revoked if you expel one of your nodes.",
+            "Use it with an S3 client or `curl -u KEY:SECRET`. Expelling any of your nodes revokes it.",
         ),
         false => (secret, "Enter it in the web UI, pass it in --token or GOSSIP_CDN_TOKEN, or send it as `Authorization: Bearer`."),
     };
     screen.line(&if json { answer.to_string() } else { printed })?;
     screen.note(&format!(
-        "It has the rights {may} on all your nodes until {until}, and is shown only once. {usage} To revoke it: gossip-cdn revoke {id}"
+        "This credential is shown only once. It grants {may} on all your nodes until {until}. {usage} To revoke it: gossip-cdn revoke {id}"
     ));
     Ok(Tally::default())
 }
@@ -122,7 +124,7 @@ pub(crate) async fn share(screen: &Screen, arguments: ShareArgs) -> Outcome {
     screen.note(&format!("The link opens without a token on all your nodes until {}.", text_of(&answer, "until")));
     if answer["private"] == false {
         screen.note(
-            "Even after that, anyone can open the blob by removing the link's query string. Start your nodes with \
+            "Even after the link expires, anyone can open the blob by removing the link's query string. Start your nodes with \
             --private to prevent this.",
         );
     }

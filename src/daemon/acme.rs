@@ -56,15 +56,15 @@ enum AcmeError {
     #[error("{0}; check --tls-name and --acme-directory, and that this machine trusts and can reach the certificate authority")]
     Authority(#[from] instant_acme::Error),
     #[error(
-        "the certificate authority could not validate the host name ({0}); port 443 of that name must reach this node, with no \
-            proxy that terminates TLS"
+        "the certificate authority could not validate the host name ({0}); connections to port 443 of that host must \
+         reach this node without a TLS-terminating proxy"
     )]
     Unconfirmed(String),
-    #[error("the authority does not offer the challenge TLS-ALPN-01; choose another authority with --acme-directory")]
+    #[error("the certificate authority does not offer the TLS-ALPN-01 challenge; choose another one with --acme-directory")]
     NoChallenge,
     #[error("{path}: {1}; check the disk, and remove the file if it is damaged", path = .0.display())]
     File(PathBuf, io::Error),
-    #[error("a certificate cannot be used: {0}")]
+    #[error("cannot create or load a TLS certificate: {0}")]
     Unusable(io::Error),
     #[error("the new certificate is already due for renewal; check the clock of this machine")]
     Clock,
@@ -126,7 +126,7 @@ impl Renewer {
             let renewed = self.renew().await;
             let valid_until = self.issued.as_ref().map(|issued| rfc3339(issued.until));
             if let Err(fault) = renewed {
-                tracing::error!(name, valid_until, "cannot get a certificate: {fault}. The node tries again in {} s", pause.as_secs());
+                tracing::error!(name, valid_until, "cannot get a certificate: {fault}; retrying in {} s", pause.as_secs());
                 sleep(pause).await;
                 pause = (pause * 4).min(LONGEST_PAUSE);
             } else {

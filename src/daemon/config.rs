@@ -1,4 +1,5 @@
-//! A node's configuration. In order of precedence: flags, `GOSSIP_CDN_*` environment variables, a TOML file, defaults.
+//! Builds and validates a node's configuration. The sources are, from highest to lowest precedence: flags,
+//! `GOSSIP_CDN_*` environment variables, a TOML file, defaults.
 //!
 //! 1. Only this module and the clap definition of the command line read the environment.
 //! 2. An invalid value is rejected before anything is opened or created: a one-sentence error gives the flag and the
@@ -171,7 +172,7 @@ pub struct NodeConfig {
 
 impl Default for NodeConfig {
     fn default() -> Self {
-        Self::resolve(NodeArgs::default(), |_| false).expect("the defaults are within their bounds")
+        Self::resolve(NodeArgs::default(), |_| false).expect("the default configuration is valid")
     }
 }
 
@@ -189,9 +190,7 @@ impl NodeConfig {
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
-            return Err(ConfigError(
-                "--lan would find every node on the local network that has the default cluster name: set --cluster, or omit --lan".into(),
-            ));
+            return Err(ConfigError("--lan requires --cluster, so that unrelated nodes on the local network do not join".into()));
         }
         let max_blob = flags.max_blob.or(file.max_blob).unwrap_or(MAX_BLOB);
         let max_uploads = flags.max_uploads.or(file.max_uploads).unwrap_or(MAX_UPLOADS);
@@ -286,7 +285,7 @@ impl NodeConfig {
         {
             if !url.starts_with("http://") || !is_base_url(url) {
                 return Err(ConfigError(format!(
-                    "{flag} {url:?} is not the address of a node: use a base URL of up to {MAX_ADDRESS} bytes such as http://10.0.0.7:7701"
+                    "{flag} {url:?} is not a valid node URL: use a base URL of up to {MAX_ADDRESS} bytes such as http://10.0.0.7:7701"
                 )));
             }
         }
@@ -307,10 +306,10 @@ impl NodeConfig {
         match (self.listen.ip().is_loopback(), self.write_token.is_some() || self.key_pair.is_some()) {
             (true, _) => None,
             (false, is_guarded) if closed && (is_guarded || self.audience != Audience::Everybody) => None,
-            (false, false) => Some("anybody who reaches this address can write and delete: set --write-token, or listen on 127.0.0.1"),
+            (false, false) => Some("anybody who can reach this node can write and delete blobs: set --write-token, or listen on 127.0.0.1"),
             (false, true) => Some(
-                "clients need a credential to write, but every node that reaches this address can join and write: create a closed \
-                 network, or let only your own nodes reach it",
+                "clients need a credential to write, but any node that can reach this address can join and write: \
+                 create a closed network (--closed), or restrict access with a firewall",
             ),
         }
     }
@@ -399,7 +398,7 @@ fn bootstraps(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs)
 /// An invitation, or the one in a file. Either may be the whole command that `invite` prints.
 fn invitation(given: &str) -> Result<Invitation, ConfigError> {
     let within = |text: &str| text.split_whitespace().find(|word| word.starts_with(admission::FORMAT)).map(str::to_owned);
-    let bad = |error| ConfigError(format!("--join {given}: {error}: give an invitation, or a file with one"));
+    let bad = |error| ConfigError(format!("--join {given}: {error}; expected an invitation, or a file that contains one"));
     let text = match within(given) {
         Some(text) => text,
         None if given == "-" => within(&io::read_to_string(io::stdin()).map_err(bad)?).unwrap_or_default(),
@@ -411,7 +410,7 @@ fn invitation(given: &str) -> Result<Invitation, ConfigError> {
 /// The certificate that the node is to get by itself.
 fn acme_settings(name: Option<String>, directory: Option<String>) -> Result<Option<AcmeSettings>, ConfigError> {
     let Some(name) = name else {
-        return directory.map_or(Ok(None), |_| Err(ConfigError("--acme-directory needs --tls-name: give both, or neither".into())));
+        return directory.map_or(Ok(None), |_| Err(ConfigError("--acme-directory requires --tls-name: give both, or neither".into())));
     };
     if DnsName::try_from(name.as_str()).is_err() {
         return Err(ConfigError(format!("--tls-name {name:?} is not a host name: use one such as cdn.example.org")));
@@ -644,7 +643,7 @@ mod tests {
             Some("hunter2")
         );
         assert!(!format!("{config:?}").contains("hunter2"));
-        assert!(config.exposure(false).is_some_and(|exposure| exposure.contains("every node")) && config.exposure(true).is_none());
+        assert!(config.exposure(false).is_some_and(|exposure| exposure.contains("any node")) && config.exposure(true).is_none());
         assert!(resolve("--listen 0.0.0.0:1").unwrap().exposure(false).is_some_and(|exposure| exposure.contains("--write-token")));
         assert_eq!(resolve("").unwrap().exposure(false), None);
         assert!(read("\n").is_err() && read("two words").is_err() && read("é").is_err());

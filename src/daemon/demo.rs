@@ -1,4 +1,4 @@
-//! The demo: a bootstrap node and several nodes in one process, each with its own data folder and port.
+//! The `demo` command: runs a bootstrap node and several nodes in one process, each with its own data folder and port.
 //!
 //! A restart with the same folder continues where the demo stopped.
 

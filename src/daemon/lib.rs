@@ -6,7 +6,7 @@
 //!
 //! A graceful shutdown has these steps, in order. Event streams are closed. Requests that are waiting for other nodes,
 //! for example for more copies, get their response. The server stops accepting connections. Requests in flight finish,
-//! and then commits in flight. The core tells other nodes that this node is leaving. Finally, the store is closed.
+//! and then pending commits finish. The core tells other nodes that this node is leaving. Finally, the store is closed.
 
 pub mod acme;
 pub mod config;
@@ -72,7 +72,7 @@ pub enum StartError {
     #[error("{0}; choose another address with --listen")]
     Listen(std::io::Error),
     /// One of a demo's ports is taken, or this process may not use it.
-    #[error("{0}; choose other ports with --base-port, 0 for any free ones")]
+    #[error("{0}; choose other ports with --base-port (0 picks free ports)")]
     Ports(std::io::Error),
     /// The data folder cannot be used.
     #[error(transparent)]
@@ -81,7 +81,7 @@ pub enum StartError {
     #[error("--data: {0}")]
     Unreadable(StoreError),
     /// Heartbeats cannot use the local network.
-    #[error("--lan {0}: {1}; choose another group or broadcast address, choose another interface with --listen, or omit --lan")]
+    #[error("--lan {0}: {1}; choose another multicast or broadcast address, choose another interface with --listen, or omit --lan")]
     Lan(SocketAddrV4, std::io::Error),
     /// The configuration cannot work.
     #[error("{0}")]
@@ -185,7 +185,7 @@ impl RunningNode {
             _ = &mut self.ended => None,
             ended = &mut self.writer.ended => ended.ok().and_then(Result::err),
         };
-        fault.unwrap_or_else(|| StoreError("the driver or the store's writer has stopped".to_owned()))
+        fault.unwrap_or_else(|| StoreError("the protocol thread or the store's writer thread has stopped".to_owned()))
     }
 
     /// Stops the node: connections, commits, farewells, the store, in this order.
@@ -204,7 +204,7 @@ impl RunningNode {
         self.store.close();
         let joined = spawn_blocking(move || self.writer.thread.join());
         if !matches!(joined.await, Ok(Ok(()))) {
-            tracing::error!("the store's writer did not stop cleanly");
+            tracing::error!("the store's writer thread did not stop cleanly");
         }
         for arbiter in self.arbiters {
             arbiter.stop();
@@ -256,7 +256,9 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     check_credentials(&config, &store.identity())?;
     if config.audience == Audience::Private && store.identity().node_credentials.is_none() {
         return Err(StartError::Config(
-            "--private has no effect on privacy in an open network, which anybody can join: add --closed or --join".into(),
+            "--private requires a closed network, because anybody can join an open one: add \
+             --closed or --join"
+                .into(),
         ));
     }
     if let Some(exposure) = config.exposure(store.identity().node_credentials.is_some()) {
@@ -370,7 +372,7 @@ fn spawn_writer(run: impl FnOnce() -> Result<(), StoreError> + Send + 'static, v
         let vital = vital;
         let result = run();
         if let Err(fault) = &result {
-            tracing::error!("the store's writer has stopped: {fault}");
+            tracing::error!("the store's writer thread has stopped: {fault}");
         }
         drop(vital);
         // The receiver may be gone, because the node is stopping.
@@ -382,7 +384,7 @@ fn spawn_writer(run: impl FnOnce() -> Result<(), StoreError> + Send + 'static, v
 /// Runs a future that is not `Send` on an arbiter's thread.
 fn spawn_on<F: Future<Output = ()> + 'static>(arbiter: &ArbiterHandle, make: impl FnOnce() -> F + Send + 'static) {
     let spawned = arbiter.spawn_fn(move || drop(actix_rt::spawn(make())));
-    debug_assert!(spawned, "an arbiter that was just made takes work");
+    debug_assert!(spawned, "a newly created arbiter accepts tasks");
 }
 
 /// Builds and runs a driver on an arbiter's thread. Returns when it is built. The receiver resolves when it has ended.
@@ -508,8 +510,8 @@ async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String
     let others: Vec<String> = known.chain(config.lan.map(|lan| lan.to_string())).collect();
     if others.is_empty() {
         return Err(StartError::Config(format!(
-            "--listen {listening} means every address of this machine, and without a bootstrap node or --lan the node cannot tell which \
-             one other nodes can reach: set it with --advertise"
+            "--listen {listening} is a wildcard address, and without a bootstrap node or --lan the node cannot detect \
+             its own address: set it with --advertise"
         )));
     }
     let mut is_told = false;
@@ -574,7 +576,7 @@ mod tests {
         let mut node = node(dir.path()).await;
         node.driver.leave().await.unwrap();
         let fault = tokio::time::timeout(Duration::from_secs(30), node.failed()).await.unwrap();
-        assert!(fault.0.contains("driver"), "{fault}");
+        assert!(fault.0.contains("protocol thread"), "{fault}");
         assert_eq!(ready(&node).await, 503);
         node.stop().await;
     }

@@ -1,4 +1,5 @@
-//! The process's limit on open files. Each connection uses a file descriptor, as does each payload being read.
+//! Raises the process's limit on open files (`RLIMIT_NOFILE`). Each connection uses a file descriptor, as does each
+//! stored file being read.
 
 /// Raises the soft limit to the hard limit and returns it; `None` if it is unknown or unlimited.
 ///

@@ -1,4 +1,4 @@
-//! Attaches the object store given by `--payloads` to the store, as its remote tier.
+//! Connects the node's local store to the external object store (the remote tier) that `--payloads` specifies.
 
 #[cfg(feature = "object-store")]
 mod client;
@@ -28,7 +28,7 @@ pub(super) async fn attach(config: Option<&RemoteTierConfig>, store: &Store, arb
         return Ok(());
     }
     if store.usage().remote.is_some() {
-        return Err(StartError::Config("the data folder keeps its payloads in an object store: specify it with --payloads".into()));
+        return Err(StartError::Config("this node's blobs are kept in an external object store: specify its URL with --payloads".into()));
     }
     Ok(())
 }

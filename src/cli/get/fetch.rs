@@ -206,7 +206,7 @@ struct BytesAnswer {
 }
 
 impl BytesAnswer {
-    /// The next wanted bytes, at least one. A error if the connection ended early.
+    /// The next wanted bytes, at least one. An error if the connection closed early.
     async fn next(&mut self) -> Result<Bytes, CommandError> {
         while let Some(mut bytes) = client::chunk(&mut self.response).await? {
             let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
@@ -216,7 +216,7 @@ impl BytesAnswer {
                 return Ok(wanted);
             }
         }
-        Err(CommandError::Failed("the connection ended early".into()))
+        Err(CommandError::Failed("the connection closed before the download was complete".into()))
     }
 }
 

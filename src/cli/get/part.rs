@@ -1,5 +1,4 @@
-//! The part file (`NAME.part`) that holds an unfinished download, and the `Pipe` that writes and hashes the downloaded
-//! bytes.
+//! Writes and hashes downloaded bytes. An unfinished download is kept in a part file (`NAME.part`).
 //!
 //! 1. A part file is locked, so only one download at a time writes it.
 //! 2. A part file that is longer than the blob cannot be resumed, so it is truncated to zero.

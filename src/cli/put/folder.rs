@@ -1,7 +1,6 @@
-//! `put --to`: uploads into a folder of a bucket.
+//! Uploads files into a bucket (`put --to`), skipping the files that have not changed.
 //!
-//! 1. A file's key is the target folder in the bucket, followed by the file's path relative to the local folder that
-//!    the user gave.
+//! 1. Files keep their relative paths: `put site/ --to www/v2` stores `site/css/a.css` under the key `v2/css/a.css`.
 //! 2. A file is skipped if the object under its key already has the same size and hash, unless `--copies` is given.
 //!    Nothing is deleted from the bucket.
 //! 3. The first error stops the command. Running it again uploads the remaining files.
@@ -41,7 +40,7 @@ impl FolderUpload<'_> {
         // Only an upload tells how many copies there are.
         let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
         let present =
-            present.inspect_err(|error| screen.note(&format!("sending all files, because the existing ones could not be listed: {error}")));
+            present.inspect_err(|error| screen.note(&format!("sending all files, because the bucket could not be listed: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
         screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
         if self.publishes && bucket["public"] == false {
@@ -50,7 +49,7 @@ impl FolderUpload<'_> {
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
         screen.line(&(text_of(&bucket, "url") + &escaped(&key)))?;
         if bucket["needs_token"] == true {
-            screen.note(&format!("the bucket is private; `gossip-cdn bucket public {name}` lets anyone read all of it"));
+            screen.note(&format!("the bucket is private; `gossip-cdn bucket public {name}` lets anyone read all its files"));
         }
         Ok(Tally::default())
     }

@@ -1,4 +1,4 @@
-//! Sends the HTTP requests of instant-acme with awc, so that the node needs no second HTTP client.
+//! An adapter that lets the `instant-acme` crate use awc, the node's HTTP client, which avoids a second HTTP library.
 //!
 //! instant-acme requires a client that is `Send`, and awc's is not, so requests are passed through a channel.
 

@@ -1,4 +1,5 @@
-//! The two certificates in ACME: the issued certificate, and the challenge certificate that proves control of the name.
+//! Parses the certificate that an ACME authority issued, and creates the self-signed certificate for the TLS-ALPN-01
+//! challenge.
 
 use std::io;
 use std::sync::Arc;

@@ -18,7 +18,7 @@ pub struct DemoConfig {
     /// Port of the bootstrap node; the nodes use the following ports. 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 7700)]
     pub base_port: u16,
-    /// Folder for all data; with the same folder, the demo continues where it stopped
+    /// Data folder for all nodes; reuse it to resume an earlier demo
     #[arg(long, value_name = "DIR", default_value = "gossip-cdn-data")]
     pub data: PathBuf,
     /// Format of the log on standard error
@@ -35,7 +35,7 @@ impl DemoConfig {
         let Self { nodes, base_port, .. } = self;
         match base_port.checked_add(*nodes) {
             Some(_) => Ok(()),
-            None => Err(ConfigError(format!("--base-port {base_port} leaves no room for {nodes} nodes below 65536: choose a smaller one"))),
+            None => Err(ConfigError(format!("--base-port {base_port} is too high for {nodes} nodes: choose a lower port"))),
         }
     }
 

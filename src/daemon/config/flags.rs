@@ -1,4 +1,4 @@
-//! One layer of a node's configuration: the command line, the environment or the file.
+//! Declares the settings of `gossip-cdn node`, and parses them from flags, environment variables or a TOML file.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -37,28 +37,28 @@ pub struct NodeArgs {
     /// Create a closed network, which only invited nodes can join (see `gossip-cdn invite`)
     #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new())]
     pub(super) closed: bool,
-    /// Join a closed network: the text that `gossip-cdn invite` prints, a file with it, or - for standard input.
-    /// Needed at the first start
+    /// Join a closed network with an invitation from `gossip-cdn invite`. Pass its text, a file name, or - for standard
+    /// input. Only needed at the first start
     #[arg(long, value_name = "INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true)]
     pub(super) join: Option<String>,
-    /// Use no bootstrap node; known members and manual introductions (POST /members) still work
+    /// Use no bootstrap node; the node still contacts the members that it knows, and those added with POST /members
     #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new())]
     pub(super) no_bootstrap: bool,
     /// Base URL at which other nodes reach this one [default: from --listen]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ADVERTISE")]
     pub(super) advertise: Option<String>,
-    /// Public base URL of this node, such as a proxy's https://files.example.org. Links use it, and the web UI may
-    /// upload from it [default: the address that each client uses]
+    /// Public base URL of this node, such as a proxy's https://files.example.org. It is used in links, and allowed as
+    /// the web UI's origin [default: the address that each client uses]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PUBLIC_URL")]
     pub(super) public_url: Option<String>,
     /// Certificate chain for https:// clients, as PEM; reloaded when it changes. Requires --tls-key
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_CERT")]
     pub(super) tls_cert: Option<PathBuf>,
-    /// Private key of that certificate, as PEM
+    /// Private key for --tls-cert, as PEM
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_KEY")]
     pub(super) tls_key: Option<PathBuf>,
-    /// Obtain and renew a certificate for this host name; port 443 of the name must reach this node. This accepts the
-    /// certificate authority's terms of service
+    /// Obtain and renew a certificate for this host name; port 443 of that host must reach this node. By using this
+    /// flag, you accept the certificate authority's terms of service
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME")]
     pub(super) tls_name: Option<String>,
     /// ACME directory URL for --tls-name [default: Let's Encrypt]
@@ -67,33 +67,35 @@ pub struct NodeArgs {
     /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_CLUSTER")]
     pub(super) cluster: Option<String>,
-    /// Exchange heartbeats on the local network, to a group or broadcast address with its port; needs --cluster
-    /// [default address: 239.255.77.1:7799]
+    /// Discover nodes on the local network by sending heartbeats to this multicast or broadcast address and port.
+    /// Requires --cluster [default address: 239.255.77.1:7799]
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LAN", num_args = 0..=1, default_missing_value = "true")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) lan: Option<LanSetting>,
     /// Create a message history if the node belongs to none; use it on one node of a new network
     #[arg(long, env = "GOSSIP_CDN_FOUND", value_parser = BoolishValueParser::new())]
     pub(super) found: bool,
-    /// Maximum number of nodes that vote on messages, 1 to 7: more voters survive more failures, fewer cause less
-    /// traffic. Use the same value on all nodes [default: 7]
+    /// Maximum number of nodes that vote on the order of messages, 1 to 7: more voters tolerate more failures, fewer
+    /// cause less traffic. Use the same value on all nodes [default: 7]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_VOTERS")]
     pub(super) voters: Option<usize>,
     /// Host name that requests may use, besides IP addresses, localhost and the advertised name. With =BUCKET, the name
     /// serves only that bucket, as a website. May be given several times
     #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
     pub(super) host: Vec<String>,
-    /// Origin of other web pages that may write here, such as https://example.org; may be given several times
+    /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',')]
     pub(super) allow_origin: Vec<String>,
-    /// File with a token that has all rights [default: anybody may write in an open network, clients on the node's machine
-    /// in a closed one]
+    /// File with a token that has all rights [default: none; in an open network anybody may write, and in a closed
+    /// network local clients may]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_WRITE_TOKEN")]
     pub(super) write_token: Option<PathBuf>,
-    /// Access key with which clients may read, write and delete; writing then needs a credential. Use the same on all nodes
+    /// S3 access key that allows reads, writes and deletes. Setting it disables anonymous writes. Use the same key on
+    /// all nodes
     #[arg(long, value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
     pub(super) s3_key: Option<String>,
-    /// Secret of that key. Prefer the environment variable or the file: other users of this machine can see flags
+    /// Secret for --s3-key. Prefer the environment variable or the configuration file: other users of this machine can
+    /// see flags
     #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
     pub(super) s3_secret: Option<String>,
     /// Bucket that the node creates when an S3 client first uses it
@@ -108,11 +110,13 @@ pub struct NodeArgs {
     /// In a closed network: accept tokens sent over plain HTTP from public addresses, where others can read them
     #[arg(long, env = "GOSSIP_CDN_PLAIN_TOKENS", value_parser = BoolishValueParser::new())]
     pub(super) plain_tokens: bool,
-    /// The data folder is a copy or was restored from a backup: keep the blobs, generate a new key. Pass it only once
+    /// Start from a data folder that was copied or restored from a backup. The node keeps its blobs and generates a new
+    /// key. Use for one start only
     #[serde(skip)]
     #[arg(long)]
     pub(super) restored: bool,
-    /// Replace the key of this member of a closed network. It keeps its id, its vote and its blobs. Pass it only once
+    /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs. Use for one start
+    /// only
     #[serde(skip)]
     #[arg(long, conflicts_with = "restored")]
     pub(super) new_key: bool,
@@ -131,25 +135,26 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CLIENT_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) client_rate: Option<Size>,
-    /// Disk space that uploads, messages and data from other nodes leave free [default: 5 % of the disk or 1GiB,
+    /// Disk space to keep free; uploads, messages and replication cannot use it [default: 5 % of the disk or 1GiB,
     /// whichever is smaller]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RESERVE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) reserve: Option<Size>,
-    /// Maximum bytes of blobs on this node, including its cache; 0 drains it [default: the disk less the reserve]
+    /// Maximum disk space for blobs, including cached ones; 0 moves all blobs to other nodes [default: the disk size
+    /// minus --reserve]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) space: Option<Size>,
-    /// Keep large blobs in an object store, as s3://BUCKET/PREFIX, gs://... or az://...; the disk becomes its cache. The
-    /// AWS_, GOOGLE_ or AZURE_ variables give endpoint and credentials
+    /// Store large blobs in an object store (s3://BUCKET/PREFIX, gs://... or az://...), and use the local disk as a
+    /// cache. The endpoint and credentials are read from the AWS_, GOOGLE_ or AZURE_ environment variables
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS")]
     pub(super) payloads: Option<String>,
     /// Failure domain of this node; the copies of a blob go to different zones [default: a zone of its own]
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) zone: Option<String>,
-    /// How many nodes keep each blob, or all, if this node creates a network; change it later with `gossip-cdn
-    /// settings` [default: 3]
+    /// Replication factor: a number, or `all`. Only used when this node creates a network; change it later with
+    /// `gossip-cdn settings` [default: 3]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_COPIES")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) copies: Option<CopyCount>,
@@ -157,7 +162,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_REPAIR_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) repair_rate: Option<Size>,
-    /// Time between scrubs, which read and check every payload of the node; 0 for scrubs on request only [default: 30d]
+    /// Time between scrubs, which verify all data stored on the node; 0 disables automatic scrubs [default: 30d]
     #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_SCRUB_INTERVAL")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_interval: Option<Span>,
@@ -165,7 +170,8 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SCRUB_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_rate: Option<Size>,
-    /// Memory for the database's page cache; frequently read files use another 50 % of this [default: 64MiB]
+    /// Memory for the database's page cache; an additional 50 % of this amount caches frequently read files [default:
+    /// 64MiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CACHE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) cache: Option<Size>,

@@ -1,4 +1,5 @@
-//! `--host`: the host names of this node, and those that serve a bucket as a website.
+//! Parses and validates `--host`. A value is either a host name of the node, or `NAME=BUCKET`, which serves a bucket as
+//! a website.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! `--lan`: the multicast or broadcast address for heartbeats on the local network.
+//! Parses `--lan`, the multicast or broadcast address for heartbeats on the local network.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::str::FromStr;

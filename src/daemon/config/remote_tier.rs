@@ -1,4 +1,5 @@
-//! `--payloads`: the location and credentials of the object store that serves as the remote tier.
+//! Parses `--payloads`, the URL of an external object store (the remote tier), and reads its credentials from the
+//! environment.
 
 use super::{ConfigError, Secret};
 

@@ -1,4 +1,4 @@
-//! The remote tier: implements the store's [`RemoteTier`] on a bucket, using the `object_store` crate.
+//! Implements [`RemoteTier`] for S3, Google Cloud Storage and Azure Blob Storage, using the `object_store` crate.
 
 mod calls;
 

@@ -119,7 +119,7 @@ fn a_certificate_is_renewed_while_the_node_runs() {
 #[test]
 fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
     let mut authority = Authority::start(3600);
-    for remedy in ["port 443 of that name must reach this node", "this machine trusts and can reach the certificate authority"] {
+    for remedy in ["port 443 of that host must reach this node", "this machine trusts and can reach the certificate authority"] {
         let node = authority.node(0);
         eventually(remedy, || authority.has_logged(remedy));
         assert_eq!((authority.shown(&node), send("GET", &format!("{}/status", node.url), &[], None).status), (None, 200));

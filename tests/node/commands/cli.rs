@@ -301,7 +301,7 @@ fn wrong_bytes_never_get_the_final_name() {
     let target = folder.path().join("film.mp4");
     let liar = Middleman::start(&node, Hold::SpoilAt(200_000));
     let got = run(&liar.url, &["get", &id, "-o", &text(&target)]).expect(1);
-    assert!(got.said.contains("do not match"), "{}", got.said);
+    assert!(got.said.contains("does not match"), "{}", got.said);
     assert!(names(folder.path()).is_empty(), "neither the file nor its part is left");
 
     std::fs::write(&target, "what was there before").unwrap();

@@ -64,6 +64,6 @@ fn a_folder_and_its_prefix_belong_together() {
     assert!(node.server.terminate().success());
     assert!(refused(&folder.path().join("two"), start(&store, &["--payloads", PREFIX])).contains(node.id()));
     assert!(refused(&node.data, start(&store, &["--payloads", "s3://tier/two"])).contains("used before"));
-    assert!(refused(&node.data, start(&store, &[])).contains("specify it with --payloads"));
+    assert!(refused(&node.data, start(&store, &[])).contains("specify its URL with --payloads"));
     assert!(refused(&node.data, start(&store, &["--payloads", "ftp://tier"])).contains("s3://BUCKET/PREFIX"));
 }

@@ -1,4 +1,4 @@
-//! Sends the HTTP requests of `object_store` with awc, so that the node needs no second HTTP client.
+//! An adapter that lets the `object_store` crate use awc, the node's HTTP client, which avoids a second HTTP library.
 //!
 //! awc's client is not `Send`, so requests are passed through a channel.
 
@@ -48,7 +48,10 @@ impl HttpConnector for RemoteClient {
 impl HttpService for RemoteClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if !self.allows_http && request.uri().scheme_str() != Some("https") {
-            return Err(HttpError::new_boxed(HttpErrorKind::Unknown, "http:// needs AWS_, GOOGLE_ or AZURE_ALLOW_HTTP=true".into()));
+            return Err(HttpError::new_boxed(
+                HttpErrorKind::Unknown,
+                "an http:// endpoint requires AWS_ALLOW_HTTP=true (or GOOGLE_ALLOW_HTTP, AZURE_ALLOW_HTTP)".into(),
+            ));
         }
         let (answer, answered) = oneshot::channel();
         // If nothing takes calls any more, the answer is dropped too, and that is reported.
