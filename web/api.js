@@ -1,4 +1,4 @@
-// The node, as the page asks it.
+// The client for the node's HTTP API: requests, uploads and token handling.
 
 import { escaped, isOfKey } from './format.js';
 import { general } from './texts.js';

@@ -1,4 +1,4 @@
-// One blob: what it is, what is in it, where it is.
+// The detail view of a blob: its metadata, a preview, and the nodes that store it.
 
 import { credentials, erase, isGuarded, read } from './api.js';
 import { folderLink } from './buckets.js';

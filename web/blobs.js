@@ -1,4 +1,4 @@
-// All blobs: where to drop, what is under way, and the list, in the orders that the node has an index of.
+// The main view: the drop zone for uploads, the uploads in progress, and a searchable list of all blobs.
 
 import { credentials, read } from './api.js';
 import { h, keepFocus, show } from './dom.js';

@@ -1,4 +1,4 @@
-// The page of a bootstrap node: the whole network, live.
+// The entry point of the bootstrap node's web UI, which shows a live view of the whole network.
 
 import { read } from './api.js';
 import { h, show } from './dom.js';

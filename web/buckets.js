@@ -1,4 +1,4 @@
-// The buckets, and a folder of one. Its pictures are shown small.
+// The bucket browser: lists the buckets or the contents of a folder, with thumbnails for images.
 
 import { ask, read } from './api.js';
 import { confirmed, copyButton, h, keepFocus, show, toast } from './dom.js';

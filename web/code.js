@@ -1,4 +1,4 @@
-// The link of a blob as a QR code, to be photographed.
+// Shows a blob's link as a QR code.
 
 import { isGuarded } from './api.js';
 import { h } from './dom.js';

@@ -1,4 +1,4 @@
-// Conflicts: blobs with versions that do not know of each other, side by side.
+// The conflicts view: shows the concurrent versions of a blob side by side, and lets the user choose one.
 
 import { ask, read } from './api.js';
 import { arrange, h, keepFocus, show, toast } from './dom.js';

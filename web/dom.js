@@ -1,4 +1,5 @@
-// Elements, made from text and never from markup: whatever a stranger called a file stays text.
+// Functions that build DOM elements. Strings are always inserted as text, never as HTML, which prevents cross-site
+// scripting through file names.
 
 import { general } from './texts.js';
 

@@ -1,4 +1,4 @@
-// Numbers, times and names as people read them.
+// Formats numbers, sizes, times and names for display.
 
 const UNITS = ['bytes', 'KiB', 'MiB', 'GiB', 'TiB'];
 

@@ -1,6 +1,6 @@
-// What happens at the server, as it happens, and whether the server is there at all.
+// Subscribes to server-sent events, and tracks whether the server is reachable.
 //
-// A browser opens six connections to a server at most and a stream takes one for itself, so a page that nobody looks at closes its streams.
+// Browsers allow only six connections per server and each event stream uses one, so a hidden tab closes its streams.
 
 import { ask } from './api.js';
 

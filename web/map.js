@@ -1,10 +1,10 @@
-// The network as a live drawing: members on rings, and a pulse along the edge for each call of one to another.
+// Draws the network as a live graph: members are arranged on rings, and each call between two members is animated as a
+// pulse along their edge.
 //
-// A member's place follows from the order of ids alone, so it stays where it is when states change. Above LABELS members only the one that is
-// pointed at has its name shown.
+// Members are positioned in order of id, so they do not move when their state changes. With more than LABELS members, a
+// name is shown only on hover.
 //
-// There are three layers, of edges, pulses and members, for a browser paints a layer anew when anything in it changes: in most frames
-// that is the one of the pulses alone.
+// Edges, pulses and members are drawn on separate layers, so in most frames the browser repaints only the pulses.
 
 import { h, show, svg } from './dom.js';
 import { host } from './format.js';

@@ -1,4 +1,4 @@
-// The state of a member as a mark: told apart by shape as well as by colour.
+// Icons for the states of a member. The icons differ in shape as well as in colour, for accessibility.
 
 import { h, svg } from './dom.js';
 import { state as names } from './texts.js';

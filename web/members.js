@@ -1,4 +1,4 @@
-// Members as a table: what the drawing shows, for those who read.
+// The table of network members. It also serves as the text alternative to the network graph.
 
 import { announce, arrange, h, keepFocus, show } from './dom.js';
 import { ago, brief, count, date, host, size, tame } from './format.js';

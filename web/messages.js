@@ -1,4 +1,4 @@
-// The message history of this node: live, and a place to say something.
+// The messages view: shows this node's message history live, with a form to post a message.
 
 import { ask, read } from './api.js';
 import { announce, h, show, toast } from './dom.js';

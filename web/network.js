@@ -1,4 +1,4 @@
-// The network as this node knows it: a live drawing, a table, and the two things to do about members.
+// The network view: shows this node's members as a live graph and a table, and lets the user add or forget a member.
 
 import { ask, read } from './api.js';
 import { confirmed, h, show, toast } from './dom.js';

@@ -1,4 +1,4 @@
-// The page of a node: which view is shown, and what stands around it.
+// The entry point of a node's web UI: routing between views, the navigation bar and the token dialog.
 
 import { audience, onToken, read } from './api.js';
 import { blobView } from './blob.js';

@@ -1,4 +1,4 @@
-// What stands where there is nothing to show, and where something failed: it says what to do.
+// Empty states, error messages and the offline banner.
 
 import { Refused, Unreachable } from './api.js';
 import { announce, h, show } from './dom.js';

@@ -1,4 +1,4 @@
-// How many copies the network keeps, what each node gives, and what each guest uses.
+// Shows the replication factor, the space that each node contributes, and the space that each guest owner uses.
 import { h, show } from './dom.js';
 import { count, host, size } from './format.js';
 import { figures } from './members.js';

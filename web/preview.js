@@ -1,4 +1,4 @@
-// What is in a blob, made visible by elements that run nothing: texts are fetched and shown as text, whatever they say.
+// Previews a blob without running any of its content. Text files, including HTML, are shown as plain text.
 
 import { ask } from './api.js';
 import { h, show } from './dom.js';

@@ -1,4 +1,4 @@
-// What is selected in the list of blobs, and what can be done with all of it at once.
+// Multiple selection in the blob list, and the bulk actions: copy links and delete.
 
 import { erase } from './api.js';
 import { confirmed, copyButton, h, show, toast } from './dom.js';

@@ -1,4 +1,5 @@
-// Links that open without a token: for other people, and for the elements of this page, which cannot send one.
+// Creates shared links: signed URLs that work without a token. The UI also uses them for elements such as images, which
+// cannot send a token.
 
 import { audience, isGuarded, read } from './api.js';
 import { code as picture } from './code.js';

@@ -1,4 +1,4 @@
-// On how many nodes a blob is, live: asked again while it spreads, and whenever the node hears of a holder.
+// Shows how many nodes store a blob, and updates the count while the blob replicates.
 
 import { read } from './api.js';
 import { h, show } from './dom.js';

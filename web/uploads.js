@@ -1,4 +1,5 @@
-// Uploads: what waits, what is under way, and the cards of what is done. They go on while other views are looked at.
+// The upload queue, with progress bars and a card for each finished upload. Uploads continue when the user switches to
+// another view.
 
 import { upload } from './api.js';
 import { code as picture } from './code.js';

@@ -1,10 +1,22 @@
-//! Maps each S3 operation to the rights that it needs. [`gossip_cdn_service::auth`] decides which clients have these
-//! rights.
+//! Authenticates and authorizes S3 requests, which are signed with AWS Signature Version 4 (SigV4) or Version 2.
 //!
-//! 1. Everybody may read and list the objects of a public bucket.
-//! 2. A third-party web page cannot sign a request, because it lacks the secret key. So a request that is signed with a
-//!    secret key may use any host name and come from any origin. Unsigned requests, and requests signed with the
-//!    publicly known default key pair, must pass the checks against DNS rebinding and cross-site request forgery.
+//! A signature is either in the `Authorization` header or in the query of a presigned URL. It is verified in these
+//! steps:
+//!
+//! 1. [`crate::validation`] rejects a SigV4 signature that omits a required `x-amz-*` header, a presigned SigV4 URL
+//!    that is valid for more than a week, and a SigV2 `Authorization` header whose request date is off by over 15
+//!    minutes.
+//! 2. The `s3s` crate calls `get_secret_key` in this module to look up the secret of the request's access key.
+//! 3. `s3s` recomputes the signature (an HMAC of the canonical request) with that secret, and compares it with the
+//!    client's. Signed chunks of an `aws-chunked` body are verified later, as they arrive.
+//! 4. `s3s` calls `check` in this module, which maps the operation to the rights that it needs.
+//!    [`gossip_cdn_service::auth`] decides whether the client has those rights.
+//!
+//! Everybody may read and list the objects of a public bucket, without a signature.
+//!
+//! A request signed with a secret key may use any host name and come from any origin, because a malicious web page
+//! cannot forge the signature. Unsigned requests, and requests signed with the publicly known default key pair, must
+//! pass the checks against DNS rebinding and cross-site request forgery.
 
 use actix_web::http::Method;
 use gossip_cdn_protocol::model::grant::Right;
@@ -56,7 +68,7 @@ impl Call {
 
     async fn secret_of(&self, access_key: &str) -> Result<SecretKey, ApiError> {
         let known = self.service.access_key(access_key).await?.ok_or_else(|| {
-            api_error!(InvalidAccessKeyId, "This node does not know that access key. docs/s3.md lists the key pairs that a node accepts.")
+            api_error!(InvalidAccessKeyId, "The access key does not exist on this node. See docs/s3.md for the accepted key pairs.")
         })?;
         Ok(self.access_key.get_or_init(|| known).secret.as_str().into())
     }

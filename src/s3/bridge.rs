@@ -1,4 +1,5 @@
-//! Converts requests and responses between actix-web and `s3s`, which use different releases of the crate `http`.
+//! Converts requests and responses between actix-web and the `s3s` crate, which implements the S3 wire protocol. The
+//! two depend on different versions of the `http` crate.
 
 use std::cell::{Cell, OnceCell};
 use std::io;
@@ -77,7 +78,7 @@ fn preflight(call: &Call) -> Option<HttpResponse> {
 
 async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
     if call.request.method() == Method::OPTIONS {
-        return Err(api_error!(InvalidRequest, "OPTIONS needs the header Access-Control-Request-Method."));
+        return Err(api_error!(InvalidRequest, "An OPTIONS request needs the header Access-Control-Request-Method."));
     }
     validation::validate(call)?;
     let api = Api(SendWrapper::new(Rc::clone(call)));
@@ -114,7 +115,7 @@ fn body_of(call: Rc<Call>) -> StreamingBlob {
         let chunk = chunk.map_err(io::Error::other)?;
         call.buffered.update(|bytes| bytes + chunk.len());
         if call.buffered.get() > MAX_BUFFERED {
-            return Err(io::Error::other(format!("a signed frame has more than {MAX_BUFFERED} bytes")));
+            return Err(io::Error::other(format!("a signed chunk is larger than {MAX_BUFFERED} bytes")));
         }
         Ok(reframer.pass(chunk))
     })))

@@ -1,6 +1,6 @@
-//! The bucket operations of S3, and its access control lists (ACLs).
+//! Implements the S3 bucket operations and access control lists (ACLs).
 //!
-//! A bucket is either `private` or `public-read`, and its objects inherit that. There are no other ACLs.
+//! Only the canned ACLs `private` and `public-read` are supported. Objects inherit the ACL of their bucket.
 
 use gossip_cdn_protocol::model::grant::Right;
 use gossip_cdn_protocol::model::object::Object;

@@ -1,6 +1,7 @@
-//! The checksums of S3, and the verification of a body against the length and checksums that its client announced.
+//! Computes S3 checksums, and verifies that a request body has the length and checksums that the client declared.
 //!
-//! An object or a part stores at most one checksum in its system metadata, under the name of the header.
+//! At most one checksum is stored with an object or part. It is kept in the system metadata under its header name, such
+//! as `x-amz-checksum-crc32`.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,7 @@ impl Algorithm {
         let known = Self::ALL.into_iter().find(|known| known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM));
         known
             .map(Some)
-            .ok_or_else(|| api_error!(InvalidRequest, "This node supports the checksums CRC32, CRC32C, CRC64NVME, SHA1 and SHA256."))
+            .ok_or_else(|| api_error!(InvalidRequest, "Unsupported checksum algorithm. Use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256."))
     }
 }
 
@@ -155,7 +156,7 @@ impl<'a> Intake<'a> {
     pub(super) async fn finish(self, trailers: Option<TrailingHeaders>) -> Result<Metadata, ApiError> {
         let Self { call, size, .. } = self;
         if let Some(announced) = self.announced.filter(|announced| *announced != size) {
-            return Err(api_error!(IncompleteBody, "The body has {size} bytes instead of {announced}; nothing was written."));
+            return Err(api_error!(IncompleteBody, "The body has {size} bytes, not the declared {announced}; nothing was written."));
         }
         let (tag, checksum) = (hex(self.md5), self.checksummer.finish());
         // The digests of a copy's request are those of its empty body.
@@ -186,6 +187,6 @@ pub(super) fn cut(error: StdError) -> ApiError {
             api_error!(SignatureDoesNotMatch, "A chunk of the body has an invalid signature; nothing was written.")
         }
         why if why.contains("timed out") => api_error!(RequestTimeout, "The body arrived too slowly; nothing was written."),
-        why => api_error!(IncompleteBody, "The body cannot be read to its end ({why}); nothing was written."),
+        why => api_error!(IncompleteBody, "The request body could not be read completely ({why}); nothing was written."),
     }
 }

@@ -1,4 +1,4 @@
-//! CompleteMultipartUpload: checks the list of parts, joins them into one payload, and computes its checksums.
+//! Implements CompleteMultipartUpload: validates the list of parts, concatenates them, and computes the checksums.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -51,7 +51,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
     let parts = choose(named, &upload.parts(0, MAX_PARTS.into()).await.map_err(upload_error)?)?;
     let size: u64 = parts.iter().map(|part| part.size).sum();
     if input.mpu_object_size.is_some_and(|announced| announced.try_into() != Ok(size)) {
-        return Err(api_error!(InvalidRequest, "The parts have {size} bytes, which differs from the size in the request."));
+        return Err(api_error!(InvalidRequest, "The parts total {size} bytes, which does not match x-amz-mp-object-size."));
     }
     if let Some((algorithm, sum)) = Algorithm::ALL.iter().find_map(|algorithm| Some((algorithm, call.header(algorithm.header())?))) {
         let kind = plan.object.system_metadata.remove(KIND).unwrap_or_else(|| if sum.contains('-') { COMPOSITE } else { FULL }.to_owned());
@@ -77,10 +77,10 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
         let (number, tag) = (named.part_number.unwrap_or_default(), named.e_tag.as_ref().map(dto::ETag::value));
         let part = stored.binary_search_by_key(&number, |part| part.number.into()).ok().map(|at| stored[at].clone());
         let part = part.filter(|part| part.system_metadata.get(TAG).map(String::as_str) == tag);
-        part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or has a different entity tag."))
+        part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or its ETag does not match."))
     });
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
-    let (_, others) = parts.split_last().ok_or_else(|| api_error!(MalformedXML, "List at least one part."))?;
+    let (_, others) = parts.split_last().ok_or_else(|| api_error!(MalformedXML, "The request must list at least one part."))?;
     match others.iter().find(|part| part.size < MIN_PART) {
         Some(part) => Err(api_error!(EntityTooSmall, "Part {} is smaller than 5 MiB. Only the last part may be smaller.", part.number)),
         None => Ok(parts),

@@ -1,4 +1,4 @@
-//! The preconditions of reads and writes, evaluated with the entity tags (`ETag`) of S3.
+//! Evaluates conditional S3 requests (`If-Match`, `If-None-Match` and related headers) for reads and writes.
 
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::Condition;

@@ -1,4 +1,4 @@
-//! Maps the errors of the service to the error codes of S3.
+//! Maps service errors to S3 error codes and HTTP statuses.
 
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_server::request;

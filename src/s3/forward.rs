@@ -1,7 +1,8 @@
-//! Forwards a request for a multipart upload to the node where the upload began, as is needed behind a load balancer.
+//! Forwards a multipart upload request to the node where the upload began. Behind a load balancer, the parts of one
+//! upload may arrive at different nodes.
 //!
-//! This node authorizes the request and then proxies it unchanged. The other node checks the client's signature again.
-//! Requests go only to nodes of the same owner, and over only one hop.
+//! This node authorizes the request and then proxies it unchanged. The receiving node verifies the client's signature
+//! again. A request is forwarded at most once, and only to a node of the same owner.
 
 use std::time::Duration;
 
@@ -86,8 +87,12 @@ pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<V
 async fn ask(call: &Call, target: Target, body: BoxBody, time_limit: Duration) -> Option<HttpResponse<Bytes>> {
     let request = call.service.peers.passed_on(call.service.store.identity().id, &target, call.request.head());
     let asking = async {
-        let mut theirs =
-            request.timeout(time_limit).send_body(body).await.inspect_err(|error| tracing::debug!("no answer: {error}")).ok()?;
+        let mut theirs = request
+            .timeout(time_limit)
+            .send_body(body)
+            .await
+            .inspect_err(|error| tracing::debug!("cannot forward an S3 request: {error}"))
+            .ok()?;
         let mut answer = HttpResponse::with_body(theirs.status(), theirs.body().limit(MAX_ANSWER).await.ok()?);
         *answer.headers_mut() = theirs.headers().clone();
         answer.headers_mut().remove(header::CONNECTION);

@@ -1,7 +1,8 @@
-//! The S3-compatible API, on the node's own port.
+//! The S3-compatible API. It is served on the same port as the native HTTP API.
 //!
-//! The crate `s3s` parses requests, checks their signatures (SigV4 and SigV2, including presigned URLs) and writes XML.
-//! This crate translates its calls to those of [`gossip_cdn_service`].
+//! The `s3s` crate parses requests and writes the XML responses. It also verifies AWS Signature Version 4 (SigV4) and
+//! Version 2, including presigned URLs; the `access` module describes the steps. This crate implements each S3
+//! operation by calling [`gossip_cdn_service`].
 //!
 //! 1. The S3 API and the native HTTP API share the same paths. A request goes to this API if it looks like an S3
 //!    request, whatever its path: see [`is_s3`].
@@ -11,8 +12,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `bridge`, `frames` | from actix-web to `s3s` and back |
-//! | `validation`, `access` | which requests are accepted; which rights they need |
+//! | `bridge`, `frames` | conversion between actix-web and `s3s` |
+//! | `validation`, `access` | request validation; signatures and access control |
 //! | `buckets`, `list` | buckets, and lists of their keys |
 //! | `read`, `write`, `conditions`, `checksums` | objects |
 //! | `multipart`, `completion`, `layout`, `forward` | multipart uploads, here and at other nodes |

@@ -1,4 +1,4 @@
-//! The list operations: ListObjects, ListObjectsV2, ListObjectVersions and ListMultipartUploads.
+//! Implements ListObjects, ListObjectsV2, ListObjectVersions and ListMultipartUploads.
 
 use std::collections::BTreeMap;
 
@@ -99,7 +99,7 @@ pub(super) async fn list_objects_v2(call: &Call, request: S3Request<dto::ListObj
     let dto::ListObjectsV2Input { bucket, continuation_token, encoding_type, fetch_owner, max_keys, start_after, .. } = request.input;
     let listing = Listing::of(call, &bucket, max_keys)?;
     let cursor = URL_SAFE_NO_PAD.decode(continuation_token.as_deref().unwrap_or_default()).ok().and_then(|key| String::from_utf8(key).ok());
-    let cursor = cursor.ok_or_else(|| api_error!(InvalidArgument, "This continuation token does not belong to this list."))?;
+    let cursor = cursor.ok_or_else(|| api_error!(InvalidArgument, "The continuation token is not valid."))?;
     let page = listing.page(call, &bucket, start_after.as_deref().unwrap_or_default().max(&cursor), fetch_owner == Some(true))?;
     Ok(S3Response::new(dto::ListObjectsV2Output {
         name: Some(bucket),

@@ -1,4 +1,4 @@
-//! The operations on an unfinished multipart upload: create, upload a part, list the parts, abort.
+//! Implements the S3 operations that create a multipart upload, upload and list its parts, and abort it.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};

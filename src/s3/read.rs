@@ -1,4 +1,4 @@
-//! Reading objects.
+//! Implements the S3 read operations: GetObject, HeadObject, GetObjectAttributes and GetObjectTagging.
 
 use std::ops::Range;
 
@@ -37,7 +37,7 @@ pub(super) fn metadata_of(payload: &Payload) -> &Metadata {
 /// Checks that a key and a version can name an object. The empty key holds the settings of the bucket.
 pub(super) fn check_name(key: &str, version: Option<&str>) -> Result<(), ApiError> {
     match version {
-        _ if key.is_empty() => Err(api_error!(InvalidArgument, "A key cannot be empty.")),
+        _ if key.is_empty() => Err(api_error!(InvalidArgument, "The object key cannot be empty.")),
         None | Some(NO_VERSION | "") => Ok(()),
         Some(_) => Err(api_error!(NoSuchVersion, "Bucket versioning is not supported. Omit the version id.")),
     }

@@ -1,4 +1,7 @@
-//! Recognises S3 requests, and refuses unsupported or insufficiently signed ones before `s3s` parses them.
+//! Detects S3 requests and validates them before the `s3s` crate parses them.
+//!
+//! A request is rejected if it uses an unsupported feature, or if its signature omits a header that must be signed.
+//! [`crate::access`] describes how the signature itself is verified.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -48,11 +51,11 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     if let Some((name, _)) =
         headers.iter().find(|(name, value)| name.as_str().starts_with("x-amz-") && str::from_utf8(value.as_bytes()).is_err())
     {
-        return Err(api_error!(InvalidArgument, "The value of {name} is not UTF-8."));
+        return Err(api_error!(InvalidArgument, "The value of the header {name} is not valid UTF-8."));
     }
     let is_form = || call.header("content-type").is_some_and(|text| text.to_ascii_lowercase().contains("multipart/form-data"));
     if call.request.method() == Method::POST && is_form() {
-        return Err(api_error!(NotImplemented, "This node does not support POST forms. Use a presigned PUT."));
+        return Err(api_error!(NotImplemented, "POST form uploads are not supported. Use a presigned PUT URL."));
     }
     let mut names = headers.keys().map(|name| name.as_str()).chain(call.parameters.iter().map(|(name, _)| name.as_str()));
     names.find(|name| UNMET.iter().any(|start| name.starts_with(start))).map_or_else(|| check_signature(call), |name| Err(unmet(name)))
@@ -65,7 +68,7 @@ pub(super) fn check_plain(call: &Call) -> Result<(), ApiError> {
 }
 
 fn unmet(name: &str) -> ApiError {
-    api_error!(NotImplemented, "This node does not support {name:?}; nothing was changed.")
+    api_error!(NotImplemented, "This node does not support the header or parameter {name:?}; nothing was changed.")
 }
 
 fn check_signature(call: &Call) -> Result<(), ApiError> {
@@ -78,11 +81,11 @@ fn check_signature(call: &Call) -> Result<(), ApiError> {
         Some(text) if text.starts_with("AWS ") => check_date(call),
         Some(text) => match text.split("SignedHeaders=").collect::<Vec<_>>()[..] {
             [_, rest] => check_signed(call, rest.split(',').next().unwrap_or_default()),
-            _ => Err(api_error!(AuthorizationHeaderMalformed, "Authorization must be an AWS signature of version 2 or 4.")),
+            _ => Err(api_error!(AuthorizationHeaderMalformed, "The Authorization header must use AWS Signature Version 4 or 2.")),
         },
         None if in_query_4 => {
             let life = call.parameter("X-Amz-Expires").and_then(|life| life.parse().ok()).filter(|life| (1..=MAX_PRESIGNED).contains(life));
-            life.ok_or_else(|| api_error!(AccessDenied, "A presigned URL must be valid for between one second and one week."))?;
+            life.ok_or_else(|| api_error!(AccessDenied, "X-Amz-Expires must be between 1 and 604800 seconds (one week)."))?;
             check_signed(call, call.parameter("X-Amz-SignedHeaders").unwrap_or_default())
         }
         None => Ok(()),
@@ -93,7 +96,7 @@ fn check_signature(call: &Call) -> Result<(), ApiError> {
 fn check_signed(call: &Call, signed: &str) -> Result<(), ApiError> {
     let mut covered = BTreeSet::new();
     if !signed.split(';').all(|name| covered.insert(name)) {
-        return Err(api_error!(AuthorizationHeaderMalformed, "A signature may name each header only once."));
+        return Err(api_error!(AuthorizationHeaderMalformed, "SignedHeaders must not list a header more than once."));
     }
     let names = call.request.headers().keys().map(|name| name.as_str());
     let mut needed = names.filter(|name| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && *name != "x-amz-content-sha256");
@@ -111,9 +114,6 @@ fn check_date(call: &Call) -> Result<(), ApiError> {
     if skew <= MAX_SKEW {
         Ok(())
     } else {
-        Err(api_error!(
-            RequestTimeTooSkewed,
-            "The date of the request is more than 15 minutes off. Check the clocks of the client and the node."
-        ))
+        Err(api_error!(RequestTimeTooSkewed, "The request time differs from the node's time by more than 15 minutes. Check both clocks."))
     }
 }

@@ -1,4 +1,4 @@
-//! Writing, copying and deleting objects.
+//! Implements the S3 write operations: PutObject, CopyObject, DeleteObject and DeleteObjects.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +89,7 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
     let (size, source) = (found.payload.size, found.payload.object.clone().unwrap_or_default());
     if metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE) {
         if (source.bucket, source.key) == (bucket, key) {
-            return Err(api_error!(InvalidRequest, "A copy of an object onto itself must replace its metadata."));
+            return Err(api_error!(InvalidRequest, "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."));
         }
         (object.headers, media_type) = (source.headers, found.payload.media_type.clone());
     }

@@ -1,14 +1,14 @@
-//! The admin token: the credential that a node writes into its data folder for its operator.
+//! The admin token: a credential with all rights, which a node writes to a file in its data folder at startup.
 //!
-//! A client's address proves nothing, because a proxy or tunnel on the node's machine makes every client look local.
-//! Read access to the data folder is used as proof instead. Tor and Bitcoin Core call this cookie authentication.
+//! A client proves that it is the operator by reading this file. Tor and Bitcoin Core call this cookie authentication.
+//! A local client address would not be proof, because a proxy on the node's machine makes every client look local.
 //!
 //! 1. Only the user that runs the node can read the file.
-//! 2. The token contains the address on which its node listens, and the command line sends the token only to that
-//!    address. The command line asks the server where the token file is. Without this rule, a malicious server could
-//!    obtain a real node's token by naming that node's file.
-//! 3. The node generates a new token at each start. So a process that takes over a stopped node's port, and receives
-//!    the old token, cannot use it later.
+//! 2. The token contains its node's listen address, and the CLI sends the token only to that address. This matters
+//!    because the CLI asks the server for the file's path, and a malicious server could reply with the path of a real
+//!    node's token.
+//! 3. The node generates a new token at each start. If another process takes over a stopped node's port and receives
+//!    the old token, that token is useless.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

@@ -1,11 +1,9 @@
-//! Serves the static files of the web UI (scripts, style sheet and icon) under `/-/assets/`. They are embedded in the
+//! Serves the web UI's static files (scripts, style sheet and icon) under `/-/assets/`. The files are embedded in the
 //! binary, so there is nothing to install.
 //!
-//! 1. A file's entity tag is derived from its content, and browsers must revalidate the file on each use. So after the
-//!    binary is upgraded, browsers do not keep using the old scripts.
-//! 2. Only embedded files are served under `/-/assets/`, never uploaded files. Each HTML page of the UI lists the
-//!    embedded scripts that it needs, and its Content Security Policy forbids the browser to run any other script
-//!    ([`crate::page`]).
+//! 1. A file's `ETag` is a hash of its content, and browsers must revalidate the file on each use. Browsers therefore
+//!    load the new scripts as soon as the binary is upgraded.
+//! 2. Uploaded files are never served under `/-/assets/`.
 
 #![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
 
@@ -56,8 +54,8 @@ impl Asset {
     }
 }
 
-/// A file of the page.
-#[utoipa::path(tag = "node", params(("name" = String, Path, description = "A static file of the web UI")),
+/// Returns a static file of the web UI.
+#[utoipa::path(tag = "node", params(("name" = String, Path, description = "The name of the file")),
     responses((status = 200, description = "The file", body = String), (status = 304, description = "The file has not changed"),
         (status = 404, description = "No such file", content_type = "application/problem+json")))]
 #[get("/-/assets/{name}")]

@@ -1,4 +1,4 @@
-//! Request bodies: streamed with a timeout, and never held in memory as a whole.
+//! Reads a request body as a stream, with a timeout for slow clients. The body is never buffered as a whole.
 
 use std::cell::RefCell;
 use std::io;

@@ -1,7 +1,7 @@
-//! The TLS certificate that a server presents to browsers and other clients.
+//! Loads the TLS certificate that the server presents to browsers and other clients.
 //!
-//! A renewed certificate is used from the next connection on. If the new files cannot be used, the server keeps the old
-//! certificate and says so in the log.
+//! When the certificate files change, new connections use the new certificate without a restart. If the new files are
+//! invalid, the server logs an error and keeps the old certificate.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ impl Certificate {
             current.changed = changed;
             match read(&self.chain, &self.key) {
                 Ok(config) => current.config = config,
-                Err(error) => tracing::error!("the certificate has changed, but the old one stays in use: {error}"),
+                Err(error) => tracing::error!("cannot load the new TLS certificate; still using the old one: {error}"),
             }
         }
         Arc::clone(&current.config)
@@ -72,7 +72,7 @@ fn read(chain: &Path, key: &Path) -> io::Result<Arc<ServerConfig>> {
 /// The settings of a server that shows that certificate, and speaks that protocol (RFC 7301).
 pub fn showing(certified: CertifiedKey, protocol: &[u8]) -> Arc<ServerConfig> {
     let versions = ServerConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions();
-    let anybody = versions.expect("ring knows these versions").with_no_client_auth();
+    let anybody = versions.expect("ring supports the default TLS versions").with_no_client_auth();
     let mut config = anybody.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     config.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(config)

@@ -1,4 +1,4 @@
-//! The only module that reads the operating system's clock and entropy.
+//! Reads the current time and random bytes from the operating system.
 
 use std::time::SystemTime;
 

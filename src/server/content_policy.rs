@@ -1,7 +1,7 @@
-//! The Content Security Policy of stored files, which prevents cross-site scripting through uploads.
+//! Chooses the Content Security Policy (CSP) for serving an uploaded file, to prevent cross-site scripting (XSS).
 //!
-//! A script on the node's origin could read the token of the web UI and use the API. So uploaded scripts run only on
-//! the dedicated host name of their bucket.
+//! If an uploaded script ran on the node's origin, it could steal the web UI's token and call the API. Uploaded scripts
+//! may therefore run only when their bucket is served under its own host name.
 
 use actix_web::http::header::HeaderValue;
 use gossip_cdn_schema::headers::essence;

@@ -1,6 +1,6 @@
-//! The service routes that every server has: liveness, readiness, and the OpenAPI description.
+//! The endpoints that every server provides: `/healthz` (liveness), `/readyz` (readiness) and `/openapi.json`.
 //!
-//! They read their state from the application data: [`Ready`] and [`Document`].
+//! The application must register [`Ready`] and [`Document`] as actix-web application data.
 
 #![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
 
@@ -35,7 +35,7 @@ impl Document {
     ///
     /// If a schema in `api` has a key that is not text. Schemas made by utoipa have none.
     pub fn new(api: &OpenApi) -> Self {
-        Self(Bytes::from(serde_json::to_vec(api).expect("an OpenAPI description is plain data")))
+        Self(Bytes::from(serde_json::to_vec(api).expect("an OpenAPI document can be serialised as JSON")))
     }
 }
 
@@ -58,9 +58,9 @@ fn methods(item: &PathItem) -> Vec<Method> {
     operations.into_iter().filter(|(operation, _)| operation.is_some()).map(|(_, method)| method).collect()
 }
 
-/// Tells whether the process lives.
+/// Liveness check: reports that the process is running.
 ///
-/// If the process cannot serve, the answer says why. No restart is needed: the process continues by itself when it can.
+/// If the process cannot serve requests, the body gives the reason. No restart is needed: recovery is automatic.
 #[utoipa::path(tag = "service", responses(
     (status = 200, description = "The process is running; the body is `ok`, or the reason why it cannot serve requests", body = String, content_type = "text/plain"),
 ))]
@@ -68,13 +68,13 @@ fn methods(item: &PathItem) -> Vec<Method> {
 pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
     match (ready.0)() {
         Ok(()) => plain("ok\n".to_owned()),
-        Err(why) => plain(format!("ailing: {why}\n")),
+        Err(why) => plain(format!("degraded: {why}\n")),
     }
 }
 
-/// Tells whether the process can serve.
+/// Readiness check: reports whether the process can serve requests.
 #[utoipa::path(tag = "service", responses(
-    (status = 200, description = "The process can serve", body = String, content_type = "text/plain"),
+    (status = 200, description = "The process can serve requests", body = String, content_type = "text/plain"),
     (status = 503, description = "The process cannot serve requests; `detail` gives the reason", content_type = "application/problem+json"),
 ))]
 #[get("/readyz")]
@@ -83,8 +83,8 @@ pub async fn readyz(ready: Data<Ready>) -> Result<HttpResponse, Problem> {
     Ok(plain("ready\n".to_owned()))
 }
 
-/// This description.
-#[utoipa::path(tag = "service", responses((status = 200, description = "OpenAPI 3.1", content_type = "application/json")))]
+/// Returns the OpenAPI description of this API.
+#[utoipa::path(tag = "service", responses((status = 200, description = "An OpenAPI 3.1 document", content_type = "application/json")))]
 #[get("/openapi.json")]
 pub async fn openapi(document: Data<Document>) -> HttpResponse {
     HttpResponse::Ok().content_type("application/json").insert_header(("cache-control", "no-cache")).body(document.0.clone())
@@ -110,6 +110,6 @@ mod tests {
         assert!(test::read_body(answer).await.windows(20).any(|text| text == b"the store is opening"));
         let answer = test::call_service(&app, test::TestRequest::get().uri("/healthz").to_request()).await;
         assert_eq!(answer.status(), StatusCode::OK, "it lives");
-        assert_eq!(test::read_body(answer).await, "ailing: the store is opening\n");
+        assert_eq!(test::read_body(answer).await, "degraded: the store is opening\n");
     }
 }

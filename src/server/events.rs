@@ -1,5 +1,5 @@
-//! Server-sent events (WHATWG HTML, section 9.2): streams events to subscribed clients, called readers here, without
-//! letting a slow reader block the server or use unbounded memory.
+//! Streams server-sent events (SSE; WHATWG HTML, section 9.2) to subscribed clients, called readers here. A slow reader
+//! can neither block the server nor make it use unbounded memory.
 //!
 //! 1. The next event is produced only when the reader has consumed the previous event (backpressure). Events that a
 //!    slow reader has not consumed yet stay in its [`Source`], and are not buffered a second time.
@@ -118,10 +118,10 @@ impl<S: Source> Reader<S> {
         if waited >= SLOW {
             tracing::info!(seconds = waited.as_secs(), "disconnected an event stream client that stopped reading");
             let go_on = match &self.last {
-                Some(last) => format!("continue with Last-Event-ID: {last}"),
-                None => "get the current state, then listen again".to_owned(),
+                Some(last) => format!("reconnect with Last-Event-ID: {last}"),
+                None => "reload the current state and reconnect".to_owned(),
             };
-            let data = format!("You read nothing for {} seconds: {go_on}.", waited.as_secs());
+            let data = format!("The client read no events for {} seconds; {go_on}.", waited.as_secs());
             return Some((Event { id: self.last, name: "dropped", data }.to_string().into(), None));
         }
         let next = tokio::select! {
@@ -185,7 +185,7 @@ impl<T: Clone + 'static> Source for Listener<T> {
             Ok(change) => Next::Event((self.event)(&change)),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::info!(missed, "disconnected an event stream client that was too slow");
-                Next::Dropped(format!("You read too slowly and missed {missed} events: get the current state, then listen again."))
+                Next::Dropped(format!("The client was too slow and missed {missed} events; reload the current state and reconnect."))
             }
             Err(broadcast::error::RecvError::Closed) => Next::Over,
         }
@@ -227,7 +227,7 @@ mod tests {
             assert_eq!(quick.next().await, Next::Event(number(&told)));
         }
         let read = text(slow).await;
-        assert!(read.contains("event: dropped\ndata: You read too slowly and missed 7 events"), "{read}");
+        assert!(read.contains("event: dropped\ndata: The client was too slow and missed 7 events"), "{read}");
         assert!(!read.contains("event: number"), "what it would go on with has a gap before it");
     }
 
@@ -277,7 +277,7 @@ mod tests {
             read.push(String::from_utf8(next().await.unwrap().to_vec()).unwrap());
         }
         assert_eq!(read[..3], [":\n\n", "id: 1\nevent: number\ndata: 1\n\n", "id: 2\nevent: number\ndata: 2\n\n"]);
-        assert_eq!(read[3], "id: 2\nevent: dropped\ndata: You read nothing for 11 seconds: continue with Last-Event-ID: 2.\n\n");
+        assert_eq!(read[3], "id: 2\nevent: dropped\ndata: The client read no events for 11 seconds; reconnect with Last-Event-ID: 2.\n\n");
         assert_eq!(next().await, None);
     }
 

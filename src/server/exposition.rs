@@ -1,7 +1,7 @@
-//! Metrics exposition in the OpenMetrics and Prometheus text formats.
+//! Formats metrics as OpenMetrics or Prometheus text, depending on the client's `Accept` header.
 //!
-//! A client that asks for OpenMetrics gets it, as Prometheus does. All others get Prometheus' older text format
-//! (0.0.4), in which a counter's family has the name of its samples.
+//! Clients that do not ask for OpenMetrics get the older Prometheus text format (0.0.4). In that format, the `HELP` and
+//! `TYPE` lines of a counter include the suffix `_total`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

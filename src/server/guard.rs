@@ -1,4 +1,4 @@
-//! Decides which web pages may call this process through a browser.
+//! Protects the server against DNS rebinding and cross-site request forgery by checking `Host` and `Origin` headers.
 //!
 //! A malicious page can make a browser send requests to `127.0.0.1`. Two guards prevent this:
 //!
@@ -66,8 +66,7 @@ impl Hosts {
         }
         let host: String = split(host).map_or_else(|| host.to_owned(), |(name, _)| name).chars().take(80).collect();
         let detail = format!(
-            "This node does not accept requests for the host name {host:?}. Use its IP address, or start it with \
-            --host and that name."
+            "This node does not accept requests for the host name {host:?}. Use the node's IP address, or allow the name with --host."
         );
         Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "host", detail))
     }
@@ -132,7 +131,7 @@ fn host(request: &RequestHead) -> Result<&str, Problem> {
         (Some(host), None) => Ok(host),
         // HTTP/1.0 does not require `Host`, and the health checks of proxies send none. Browsers always do.
         (None, None) if request.version < Version::HTTP_11 && !request.headers.contains_key(header::HOST) => Ok("localhost"),
-        _ => Err(Problem::new(StatusCode::BAD_REQUEST, "host", "A request needs one Host header.")),
+        _ => Err(Problem::new(StatusCode::BAD_REQUEST, "host", "The request must have exactly one valid Host header.")),
     }
 }
 

@@ -1,11 +1,11 @@
-//! The HTTP server that the node and the bootstrap node share: listening, TLS, request bodies, errors, logs and
-//! shutdown.
+//! HTTP server infrastructure shared by the node and the bootstrap node: listening, TLS, request bodies, error
+//! responses, logging and shutdown.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`problem`] | every error as `application/problem+json` |
 //! | [`request`] | request ids, the access log, `HEAD` for routes that define only `GET` |
-//! | [`guard`] | which hosts and origins may call us from a browser |
+//! | [`guard`] | checks of the `Host` and `Origin` headers |
 //! | [`admin_token`] | the credential in a node's data folder |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
 //! | [`page`], [`mod@assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
@@ -13,11 +13,11 @@
 //! | [`exposition`] | metrics, in the text format that the client asks for |
 //! | [`serve`], [`stream`] | the listener and the HTTP server; its plain and TLS connections |
 //! | [`tls`], [`certificate`] | mutual TLS between nodes; the certificate for browsers |
-//! | [`tasks`] | work that must finish even if its request does not |
+//! | [`tasks`] | work that must finish even if the client disconnects |
 //! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
 //! | [`transport`] | whether a client is local, and whether its request was encrypted |
 //! | [`content_policy`] | what a browser may do with a stored file |
-//! | [`clock`] | the only reader of the operating system's time and entropy |
+//! | [`clock`] | the operating system's time and random bytes |
 //! | [`logging`], [`signals`] | the log on stderr; SIGINT, SIGTERM and SIGHUP |
 //!
 //! # How an application is put together
@@ -38,7 +38,7 @@
 //! # drop(app);
 //! ```
 //!
-//! This crate knows nothing about blobs, buckets and messages.
+//! This crate contains no code that is specific to blobs, buckets or messages.
 
 pub mod admin_token;
 pub mod assets;

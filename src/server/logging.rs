@@ -1,7 +1,7 @@
-//! Logging to standard error, as text or JSON.
+//! Writes the log to standard error, as text or JSON.
 //!
-//! A dedicated thread writes the lines, so that requests wait neither for a system call nor for each other. A process
-//! that is killed loses the lines that are still queued.
+//! Log lines are queued and written by a dedicated thread, so that logging does not slow down requests. If the process
+//! is killed, the lines still in the queue are lost.
 
 use std::io::{self, BufWriter, IsTerminal};
 
@@ -21,16 +21,16 @@ const MAX_WAITING: usize = 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// One line of text for each event, in colour on a terminal.
+    /// One line of text per log entry, coloured on a terminal.
     #[default]
     Pretty,
-    /// One JSON object for each event.
+    /// One JSON object per log entry.
     Json,
 }
 
 /// A filter of the log that cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("--log: {0}; use for example info, or info,gossip_cdn=debug")]
+#[error("invalid --log filter: {0}; valid examples are `info` and `info,gossip_cdn=debug`")]
 pub struct FilterError(#[from] ParseError);
 
 /// Starts the log of this process. Call it once. `filter` is a level, and levels of targets: `info`, or

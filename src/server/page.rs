@@ -1,4 +1,5 @@
-//! What the web pages of node and bootstrap node share: the HTML layout and the Content Security Policy.
+//! Renders the HTML layout of the web UI and sets its Content Security Policy. Both the node and the bootstrap node use
+//! this module.
 //!
 //! 1. Untrusted text enters a page only through [`Text`], which escapes it.
 //! 2. The Content Security Policy (`policy`) allows only the scripts and styles whose tags carry the random nonce of

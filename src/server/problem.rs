@@ -1,4 +1,4 @@
-//! Formats errors as problem documents (`application/problem+json`, RFC 9457), called problems here.
+//! Formats HTTP errors as problem documents (`application/problem+json`, RFC 9457), or "problems" for short.
 //!
 //! 1. Every response with status 400 or above is a problem document, unless a handler wrote its own body.
 //!    [`crate::request::observe`] converts the framework's own errors.
@@ -51,7 +51,7 @@ impl Problem {
 
     /// An internal error. The client learns only that there was one; the log gets the reason.
     pub fn internal(private: impl fmt::Display) -> Self {
-        let detail = "An internal error occurred. The log of this node has details under the request id.";
+        let detail = "An internal error occurred. For details, search the node's log for the request id.";
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", detail).private(private)
     }
 
@@ -122,7 +122,7 @@ impl Problem {
         let title = match self.0.status {
             StatusCode::NOT_FOUND => "There is nothing here",
             StatusCode::GONE => "This was deleted",
-            StatusCode::SERVICE_UNAVAILABLE => "Not available at the moment",
+            StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
             other => other.canonical_reason().unwrap_or("Error"),
         };
         let hint = match self.0.status {
@@ -144,11 +144,11 @@ impl Problem {
     /// The problem for a status without further details.
     pub(crate) fn of_status(status: StatusCode) -> Self {
         let detail = if status == StatusCode::METHOD_NOT_ALLOWED {
-            "This path does not support this method; see the Allow header."
+            "This HTTP method is not allowed for this path; the Allow header lists the allowed methods."
         } else if status == StatusCode::NOT_FOUND {
             "There is nothing at this path."
         } else if status.is_server_error() {
-            "An internal error occurred. The log of this node has details under the request id."
+            "An internal error occurred. For details, search the node's log for the request id."
         } else {
             "The server cannot process this request."
         };

@@ -1,4 +1,4 @@
-//! Middleware for every request: the request id, the access log, and problem documents for errors.
+//! Middleware that assigns each request an id, writes the access log, and formats error responses.
 //!
 //! 1. A request has one id: the client's `X-Request-Id` if that is valid, and otherwise a generated id. The id appears
 //!    in the log, in the response header and in the body of an error response.

@@ -1,4 +1,4 @@
-//! The listening socket and the HTTP server, shared by the node and the bootstrap node.
+//! Opens the listening socket and runs the HTTP server. Plain HTTP and TLS share one port.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -72,7 +72,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
         } else if kind == io::ErrorKind::PermissionDenied {
             "permission denied".to_owned()
         } else if kind == io::ErrorKind::AddrNotAvailable {
-            "this machine has no such address".to_owned()
+            "that IP address is not assigned to this machine".to_owned()
         } else {
             error.to_string()
         };

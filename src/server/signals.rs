@@ -14,9 +14,9 @@ pub fn shutdown() -> io::Result<impl Future<Output = ()>> {
     let mut hang_up = signal(SignalKind::hangup())?;
     Ok(async move {
         tokio::select! {
-            _ = hang_up.recv() => tracing::info!("SIGHUP: stopping"),
-            _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
-            _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
+            _ = hang_up.recv() => tracing::info!("received SIGHUP; shutting down"),
+            _ = interrupt.recv() => tracing::info!("received SIGINT; shutting down"),
+            _ = terminate.recv() => tracing::info!("received SIGTERM; shutting down"),
         }
     })
 }

@@ -1,4 +1,4 @@
-//! An HTTP connection, either plain or encrypted with TLS.
+//! A connection type that wraps either a plain TCP stream or a TLS stream.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,6 @@
-//! Background tasks that must outlive their request, because a handler is cancelled when its connection is reset.
+//! Runs work in a background task, so that it finishes even if the client disconnects.
+//!
+//! A request handler cannot do such work itself, because it is cancelled when its connection is reset.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Mutual TLS between nodes, using their identity keys.
+//! Mutual TLS between nodes. Each node authenticates with its identity key.
 //!
 //! 1. Both sides present a raw Ed25519 public key instead of a certificate (RFC 7250), and prove that they hold the
 //!    private key. A node's id is derived from its key, so each side knows which node the other is.
@@ -48,7 +48,7 @@ impl OwnKey {
         let provider = Arc::new(provider());
         let others = Arc::new(AnyNode(provider.signature_verification_algorithms));
         let versions = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let known = versions.expect("ring knows TLS 1.3").with_client_cert_verifier(others);
+        let known = versions.expect("ring supports TLS 1.3").with_client_cert_verifier(others);
         let mut config = known.with_cert_resolver(Arc::new(self.clone()));
         config.send_tls13_tickets = 0;
         config
@@ -59,7 +59,7 @@ impl OwnKey {
         let provider = Arc::new(provider());
         let others = Arc::new(AnyNode(provider.signature_verification_algorithms));
         let versions = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let known = versions.expect("ring knows TLS 1.3").dangerous().with_custom_certificate_verifier(others);
+        let known = versions.expect("ring supports TLS 1.3").dangerous().with_custom_certificate_verifier(others);
         let mut config = known.with_client_cert_resolver(Arc::new(self.clone()));
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
@@ -209,7 +209,7 @@ pub fn trusted_here() -> Arc<ClientConfig> {
     // Without any, connections fail with an error that says so, and nodes without TLS can still be reached.
     authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let versions = ClientConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions();
-    let mut config = versions.expect("ring knows these versions").with_root_certificates(authorities).with_no_client_auth();
+    let mut config = versions.expect("ring supports the default TLS versions").with_root_certificates(authorities).with_no_client_auth();
     config.alpn_protocols = vec![crate::certificate::HTTP.to_vec()];
     Arc::new(config)
 }

@@ -1,4 +1,4 @@
-//! How a request reached the node: from this machine or from another, encrypted or not.
+//! Determines whether a request came from the local machine, and whether it crossed a network unencrypted.
 
 use std::net::{IpAddr, SocketAddr};
 

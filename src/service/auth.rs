@@ -1,4 +1,4 @@
-//! Access control: the one authorization check of all APIs.
+//! Access control: decides whether a client may perform an operation. All APIs use this authorization check.
 //!
 //! An API turns a request into a [`Principal`] ([`Service::authenticate`]), and asks [`Service::authorize`] whether
 //! that principal has a [`Right`] on a [`Resource`]. The rules for other nodes are in `gossip_cdn_runtime::gossip`.

@@ -6,9 +6,9 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `put` | receiving payloads, and the writes that publish them |
-//! | `write` | conditions, deleting, restoring, making a write visible |
-//! | `open`, `stream`, `buffers` | sending payloads that are here or arriving |
+//! | `put` | uploads |
+//! | `write` | conditional writes, deletes, restores, and waiting for replication |
+//! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
 
 mod buffers;
 mod open;

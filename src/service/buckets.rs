@@ -1,4 +1,4 @@
-//! The bucket operations that all APIs share. An object is a blob, so its bytes go through [`crate::blobs`].
+//! The bucket operations that all APIs share. Each object is stored as a blob, using [`crate::blobs`].
 //!
 //! A bucket's settings are stored as an ordinary object with the empty key. Creating and removing buckets needs no
 //! consensus, so these operations can race:

@@ -1,7 +1,7 @@
-//! The one error type of all APIs.
+//! The error type that all APIs share, and its messages.
 //!
-//! An error has a kind, a code and a sentence. Each API maps the [`ErrorKind`] to its own status in one exhaustive
-//! match. The code is a stable name for programs. The sentence tells a person what happened and what to do.
+//! Each error has a kind, a code and a message. An API maps the [`ErrorKind`] to an HTTP status. The code is a stable
+//! identifier for programs. The message tells the user what happened and what to do.
 
 use std::{fmt, io};
 
@@ -170,51 +170,51 @@ impl Error {
         match self {
             Self::Invalid(code, why) => (K::Invalid, *code, why.clone()),
             Self::Object(why) => (K::InvalidObject(*why), "bad-object", format!("Nothing was written: {why}.")),
-            Self::UnknownBlob => (K::NotFound, "unknown-blob", "This node does not know any blob with that id.".into()),
+            Self::UnknownBlob => (K::NotFound, "unknown-blob", "No blob with that id was found on this node.".into()),
             Self::UnknownPath => (K::NotFound, "not-found", "There is nothing at this path.".into()),
             Self::UnknownBucket => (K::UnknownBucket, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into()),
             Self::UnknownKey => (K::NotFound, "unknown-key", "This bucket has no file or folder of that name.".into()),
-            Self::UnknownVersion => (K::NotFound, "unknown-version", "That version is not live or has no payload; /blobs/{id}/versions lists the live versions.".into()),
-            Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "This key has no upload with that id. It was completed, \
-                was aborted, or expired after a week of inactivity.".into()),
+            Self::UnknownVersion => (K::NotFound, "unknown-version", "That version was replaced, is a deletion, or never existed; /blobs/{id}/versions lists the current versions.".into()),
+            Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "No multipart upload with that id exists for \
+             this key. It may have been completed or aborted, or expired after a week of inactivity.".into()),
             Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),
             Self::Deleted(version) => (K::Deleted(*version), "deleted", format!("The blob was deleted by version {version}.")),
             Self::BucketNotEmpty => (K::BucketNotEmpty, "bucket-not-empty", "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`.".into()),
             Self::Conflict(code, why) => (K::Conflict, *code, why.clone()),
             Self::Precondition(current) => (K::Precondition(*current), "precondition", "The precondition failed. The ETag header, if there is one, identifies the current content.".into()),
-            Self::Digest(name) => (K::Digest, "digest-mismatch", format!("The body does not match the {name} of the request; nothing was written.")),
+            Self::Digest(name) => (K::Digest, "digest-mismatch", format!("The body does not match the checksum in {name}; nothing was written.")),
             Self::Part(why) => (K::InvalidPart, "bad-part", why.clone()),
-            Self::Range(size) => (K::Range(*size), "range", format!("The range is outside the payload of {size} bytes.")),
+            Self::Range(size) => (K::Range(*size), "range", format!("The requested range is outside the file, which has {size} bytes.")),
             Self::TooLarge(most) => (K::TooLarge, "too-large", format!("The upload is larger than {most} bytes, the limit of this node (--max-blob).")),
             Self::MessageTooLarge => (K::TooLarge, "too-large", format!("A message may have at most {MAX_BODY} bytes; upload larger content as a blob.")),
             Self::ContentCoding => (K::UnsupportedCoding, "content-coding", "Content-Encoding is only supported for objects in buckets; send the body without encoding.".into()),
-            Self::BodyStalled(limits) => (K::Timeout, "body-stalled", format!("The body arrived too slowly: {limits}; nothing was written.")),
-            Self::BodyCut(_) => (K::IncompleteBody, "body-cut", "The body ended early; nothing was written.".into()),
-            Self::DiskFull => (K::Full, "disk-full", "The disk of this node is full except for its reserve, or its --space is used up; downloads and deletes still work.".into()),
+            Self::BodyStalled(limits) => (K::Timeout, "body-stalled", format!("The request body arrived too slowly ({limits}); nothing was written.")),
+            Self::BodyCut(_) => (K::IncompleteBody, "body-cut", "The request body ended early; nothing was written.".into()),
+            Self::DiskFull => (K::Full, "disk-full", "This node is out of space: its disk is nearly full, or its --space limit is reached. Downloads and deletes still work.".into()),
             Self::NoPlace(why) => (K::Full, "no-place", why.to_string()),
             Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This node has reached its limit of concurrent uploads (--max-uploads); try again later.".into()),
             Self::Busy(seconds, why) => (K::Busy(*seconds), "busy", why.clone()),
-            Self::NoMajority => (K::Unavailable(1), "no-majority", "A conditional write needs a majority of the voters, and this \
-                node cannot reach one; nothing was written. Try again later or on another node; `gossip-cdn doctor` says what is \
-                missing.".into()),
-            Self::Undecided => (K::Undecided, "undecided", "The voters have not decided this write yet, and it may still succeed. Repeat it with the same Idempotency-Key to \
+            Self::NoMajority => (K::Unavailable(1), "no-majority", "This node cannot reach a majority of the voting \
+             nodes, which a conditional write requires; nothing was written. Try again later or on another node, or \
+             run `gossip-cdn doctor` to find the cause.".into()),
+            Self::Undecided => (K::Undecided, "undecided", "The outcome of this conditional write is not known yet; it may still succeed. Retry with the same Idempotency-Key to \
                  learn the result.".into()),
             Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
-            Self::NoRoom => (K::Unavailable(60), "no-room", "This node does not have the payload and has no disk space to fetch it; open the link at another node.".into()),
-            Self::NoHolder => (K::Unavailable(2), "no-holder", "This node does not have the payload yet and cannot reach a node that has it.".into()),
-            Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The payload is in this node's object store, which is failing; try again later.".into()),
+            Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no copy of the file and no disk space to fetch one; download it from another node.".into()),
+            Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file yet and cannot reach a node that has one; try again later.".into()),
+            Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
-            Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is switching to a new key, because another node has the same one or its folder is an old copy. Nothing \
+            Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \
                  was written; try again.".into()),
             Self::Stopped => (K::Unavailable(5), "stopping", "This node is stopping.".into()),
-            Self::Store(_) => (K::Unavailable(5), "storage", "The store of this node failed and is being reopened. /healthz gives the reason, and the log has details under the request id.".into()),
-            Self::Internal(_) => (K::Internal, "internal", "An internal error occurred. The log of this node has details under the request id.".into()),
+            Self::Store(_) => (K::Unavailable(5), "storage", "This node's storage failed and is being reopened; try again later. See /healthz for the reason.".into()),
+            Self::Internal(_) => (K::Internal, "internal", "An internal error occurred. For details, search the node's log for the request id.".into()),
             Self::Denied(denial) => denial.describe(),
             Self::Quota(code, why) => (K::Forbidden, *code, why.clone()),
             Self::Disk(error) if matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)) => {
                 (K::Unavailable(5), "too-many-open-files", "This node has reached the system's limit of open files; try again later.".into())
             }
-            Self::Disk(_) => (K::Internal, "storage", "The storage of this node failed; its log has details under the request id.".into()),
+            Self::Disk(_) => (K::Internal, "storage", "A disk operation failed on this node. For details, search the node's log for the request id.".into()),
         }
     }
 
@@ -260,11 +260,12 @@ impl From<LedgerError> for Error {
             ),
             LedgerError::Unknown => Self::NotFound(
                 "unknown-token",
-                "This node does not know any token with that id. Check `gossip-cdn tokens`, or ask the node that issued it.".to_owned(),
+                "No token with that id was found on this node. Check `gossip-cdn tokens`, or try the node that issued it.".to_owned(),
             ),
-            LedgerError::Spent(left) => {
-                Self::Quota("token-spent", format!("This token may upload only {left} more bytes; nothing was written. Ask for a new one."))
-            }
+            LedgerError::Spent(left) => Self::Quota(
+                "token-spent",
+                format!("The upload exceeds this token's remaining quota of {left} bytes; nothing was written. Ask for a new token."),
+            ),
             LedgerError::TooManyNodes => Self::Quota(
                 "token-spread",
                 format!(
@@ -280,7 +281,9 @@ impl From<LedgerError> for Error {
 impl From<LayoutError> for Error {
     fn from(error: LayoutError) -> Self {
         match error {
-            LayoutError::Guest => Self::OtherOwner("Only the founder's nodes can change the settings of a network: ask the founder."),
+            LayoutError::Guest => {
+                Self::OtherOwner("Only nodes of the founder (the owner who created the network) can change its settings.")
+            }
             LayoutError::AllCopies => Self::Invalid(
                 "all-copies",
                 "A node cannot be drained while the network has copies=all. Set a number first: `gossip-cdn settings copies=3`.".to_owned(),
@@ -299,7 +302,7 @@ impl From<NameError> for Error {
 impl From<ListError> for Error {
     fn from(error: ListError) -> Self {
         match error {
-            ListError::InvalidCursor => Self::Invalid("bad-cursor", "This cursor does not belong to this list.".to_owned()),
+            ListError::InvalidCursor => Self::Invalid("bad-cursor", "The pagination cursor is not valid for this listing.".to_owned()),
             ListError::NoIndex => Self::Invalid("bad-query", format!("{error}.")),
             ListError::Store(error) => Self::Store(error),
         }
@@ -325,7 +328,7 @@ impl From<WriteError> for Error {
             WriteError::Object(error) => Self::Object(error),
             WriteError::NoMajority => Self::NoMajority,
             WriteError::Undecided => Self::Undecided,
-            WriteError::Busy => Self::Busy(1, "Too many writes are waiting for the disk.".to_owned()),
+            WriteError::Busy => Self::Busy(1, "Too many writes are waiting for the disk; try again later.".to_owned()),
             WriteError::StampsExhausted => {
                 bad("stamps-exhausted", "This blob has reached the highest possible version timestamp; upload it under another id.")
             }

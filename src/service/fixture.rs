@@ -1,4 +1,4 @@
-//! Stores for tests.
+//! A test fixture that opens an empty store.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Background jobs that keep a node tidy.
+//! A background job that removes abandoned multipart uploads.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,7 +17,7 @@ pub async fn expire_multipart_uploads(store: Store, wall: fn() -> WallTime) {
             if upload.touched().await.is_ok_and(|touched| touched + ABANDONED < SystemTime::UNIX_EPOCH + Duration::from_millis(wall().0))
                 && let Err(error) = upload.remove().await
             {
-                tracing::warn!(upload = %upload.id, "cannot remove an abandoned upload: {error}");
+                tracing::warn!(upload = %upload.id, "cannot remove an abandoned multipart upload: {error}");
             }
         }
         tokio::time::sleep(SWEEP).await;

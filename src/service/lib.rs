@@ -1,4 +1,4 @@
-//! The rules that all APIs share, independent of any HTTP framework.
+//! The service layer: the logic that all APIs share, independent of any HTTP framework.
 //!
 //! An API parses a request, calls [`Service`], and formats the result or the [`Error`]. A rule that two APIs need is
 //! written here, once.
@@ -10,7 +10,7 @@
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
 //! | [`multipart`], [`jobs`] | multipart uploads; background jobs |
-//! | [`network`] | what the APIs ask about other nodes |
+//! | [`network`] | queries about other nodes, replication and capacity |
 
 pub mod auth;
 pub mod blobs;

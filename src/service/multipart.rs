@@ -1,5 +1,5 @@
-//! Multipart uploads: their ids, limits and completion. The parts of an upload are stored only on the node where the
-//! upload began, and the upload's id names that node.
+//! Starts, completes and aborts multipart uploads. An upload's parts are stored only on the node where the upload
+//! began, and the upload id includes that node's id.
 //!
 //! 1. The parts are removed only after the object is durable. After a crash the client can complete the upload again.
 //! 2. A completion continues if the client disconnects. If the client repeats the request, the second request waits for
@@ -78,7 +78,7 @@ impl MultipartUploads {
     pub async fn begin(&self, plan: Plan) -> Result<UploadId, Error> {
         self.blobs.check_place(0).await?;
         if self.store.multiparts().await.map_err(upload_error)?.len() >= MAX_UPLOADS {
-            return Err(Error::Busy(1, format!("This node has {MAX_UPLOADS} unfinished uploads. Complete or abort some.")));
+            return Err(Error::Busy(1, format!("This node has {MAX_UPLOADS} unfinished multipart uploads. Complete or abort some.")));
         }
         let random = clock::entropy().map_err(Error::internal)?;
         let upload = uuid::Builder::from_unix_timestamp_millis(plan.begun.0, &std::array::from_fn(|n| random[n])).into_uuid();
@@ -147,7 +147,7 @@ pub fn upload_error(error: io::Error) -> Error {
     if error.kind() == io::ErrorKind::NotFound {
         Error::UnknownUpload
     } else if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) {
-        Error::Part("A part was replaced in the meantime, or is damaged. Upload the parts again.".to_owned())
+        Error::Part("An uploaded part is damaged, or was replaced during this request. Upload the parts again.".to_owned())
     } else {
         Error::of_disk(error)
     }

@@ -1,4 +1,4 @@
-//! What the APIs ask the core about the network: owners, sibling nodes, the replication factor, and capacity.
+//! Queries about the network that the APIs need: its owners, live nodes, replication factor and storage capacity.
 
 use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::model::layout::PlacementStatus;
@@ -41,7 +41,7 @@ impl Service {
             && let Some(most) = self.replication_factor().await?.filter(|most| wanted > *most)
         {
             let detail = format!(
-                "This network has copies={most}. Request at most that many copies, or run `gossip-cdn settings \
+                "This network's replication factor is copies={most}. Request at most that many copies, or run `gossip-cdn settings \
                 copies={wanted}`."
             );
             return Err(Error::Invalid("too-many-copies", detail));

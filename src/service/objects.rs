@@ -1,4 +1,4 @@
-//! The metadata of an object: which headers of an upload are stored and sent to its readers.
+//! Extracts an object's metadata from the headers of its upload. These headers are stored and returned on download.
 
 use gossip_cdn_protocol::model::object::{Object, ObjectError, is_kept_header};
 

@@ -1,7 +1,7 @@
-//! Conditional reads (RFC 9110 section 13): when a read gets 304 Not Modified or 412 Precondition Failed.
+//! Evaluates conditional reads (RFC 9110 section 13), which may result in 304 Not Modified or 412 Precondition Failed.
 //!
-//! The APIs have different entity tags, so each compares the tags itself. The order of evaluation and the rules for
-//! dates are the same for all.
+//! Each API has its own `ETag` format, so it compares entity tags itself. This module compares the dates and applies
+//! the conditions in the standard order.
 
 use std::time::{Duration, SystemTime};
 

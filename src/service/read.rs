@@ -1,4 +1,4 @@
-//! The read path of all APIs: resolves a GUID to a version, and finds a source for its bytes.
+//! The read path that all APIs share: looks up a blob's version by GUID, and chooses where to read its content from.
 //!
 //! The sources are tried in this order.
 //!

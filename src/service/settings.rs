@@ -1,4 +1,4 @@
-//! The operator's settings for the APIs.
+//! The node settings that affect the APIs, such as credentials, upload limits and the public URL.
 
 use std::collections::BTreeMap;
 

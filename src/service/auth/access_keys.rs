@@ -1,12 +1,14 @@
-//! The access keys with which S3 clients sign their requests. A node accepts the following key pairs. A grant is the
-//! set of rights with which a key pair was issued.
+//! Looks up the secret and the rights of an S3 access key.
+//!
+//! The secret is needed to verify a request's AWS Signature Version 4 (SigV4) or Version 2. The verification itself is
+//! described in `src/s3/access.rs`. A node accepts these key pairs:
 //!
 //! | access key | secret | rights |
 //! |---|---|---|
-//! | `AWS_ACCESS_KEY_ID` of the node's environment | its `AWS_SECRET_ACCESS_KEY` | read, write, delete |
-//! | that of `gossip-cdn token --s3` | printed with it | those of its grant |
+//! | `AWS_ACCESS_KEY_ID` in the node's environment | `AWS_SECRET_ACCESS_KEY` | read, write, delete |
+//! | issued by `gossip-cdn token --s3` | printed by that command | as chosen when the key was issued |
 //! | [`ACCESS_KEY`] | the write token | all |
-//! | [`ACCESS_KEY`], if there is no write token | [`NO_SECRET`] | those of a client without a credential |
+//! | [`ACCESS_KEY`], if there is no write token | [`NO_SECRET`] | same as an anonymous client |
 
 use super::Principal;
 use crate::{Error, Service};

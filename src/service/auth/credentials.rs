@@ -1,7 +1,7 @@
-//! Authentication: turns a token, a password or a shared link into a [`Principal`].
+//! Authentication: verifies a token, a password or a shared link, and identifies the client as a [`Principal`].
 //!
-//! The node verifies each signature once and caches the result. It asks the core about expiry and revocation at every
-//! request, so a revocation takes effect immediately.
+//! Tokens and shared links are signed. Valid signatures are cached, but expiry and revocation are checked on every
+//! request, so a revocation takes effect as soon as this node learns of it.
 
 use std::net::IpAddr;
 
@@ -126,7 +126,8 @@ impl Service {
     fn accepts_credentials_from(&self, plain_from: Option<IpAddr>) -> bool {
         let Some(from) = plain_from else { return true };
         if self.auth.plain_tokens.inc() == 0 {
-            tracing::warn!(%from, "a client sent its token by plain HTTP, where others can read it: give the node a certificate, and use https://");
+            tracing::warn!(%from, "a client sent its token unencrypted over plain HTTP; configure a TLS certificate \
+             for this node and use https://");
         }
         self.settings.plain_tokens || is_private(from)
     }

@@ -1,4 +1,4 @@
-//! The reasons for which access is denied, and what the client is told about each.
+//! The reasons for denying a request, and the error message that the client gets for each.
 
 use gossip_cdn_protocol::model::grant::{Invalid, Right};
 use gossip_cdn_schema::time::rfc3339;
@@ -37,7 +37,7 @@ impl Denial {
         match self {
             Self::WriteToken { wrong: true } => unauthenticated(
                 "token",
-                "This node does not accept that credential. Use its write token (the text in the --write-token file) or its key pair.",
+                "The credential is not valid. Use the node's write token (the text in the --write-token file) or its S3 key pair.",
             ),
             Self::WriteToken { wrong: false } => unauthenticated(
                 "token",
@@ -56,47 +56,47 @@ impl Denial {
                 );
                 unauthenticated("token", &detail)
             }
-            Self::Private => unauthenticated("token", "The blobs of this node are private. Ask for a shared link, or send a token."),
-            Self::Token(Invalid::Garbled) => unauthenticated("token", "That is not a valid token. Check that you have copied all of it."),
+            Self::Private => unauthenticated("token", "Blobs on this node are private. Ask for a shared link, or send a token."),
+            Self::Token(Invalid::Garbled) => unauthenticated("token", "The token is not valid. Check that you have copied all of it."),
             Self::Token(Invalid::Foreign) => unauthenticated(
                 "token-foreign",
-                "This token is from another network or another owner. Use it at their nodes, or ask for one for this node.",
+                "This token was issued for another network or for another owner's nodes. Ask this node's operator for a token.",
             ),
             Self::Token(Invalid::Expired(at)) => {
                 unauthenticated("token-expired", &format!("This token expired at {}. Ask for a new one.", rfc3339(at)))
             }
             Self::Token(Invalid::Revoked) => unauthenticated("token-revoked", "This token was revoked. Ask for a new one."),
             Self::Token(Invalid::IssuerExpelled) => {
-                unauthenticated("token-ended", "The node that issued this token was expelled. Ask for a new one.")
+                unauthenticated("token-ended", "The node that issued this token was expelled from the network. Ask for a new token.")
             }
             Self::Token(Invalid::Exposed) => unauthenticated(
                 "token-ended",
-                "This key pair is no longer valid, because a node that knew its secret was expelled. Ask for a new one.",
+                "This key pair is no longer valid, because a node that stored its secret was expelled. Ask for a new key pair.",
             ),
             Self::Token(Invalid::UnknownPair) => unauthenticated(
                 "token",
-                "There is no such access key and secret on this node. Check both, and that they are for this owner's nodes.",
+                "The access key or its secret is wrong. Check both; a key pair works only on the nodes of the owner who issued it.",
             ),
             Self::Link(Invalid::Expired(at)) => {
                 forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
             }
             Self::Link(Invalid::Foreign) => {
-                forbidden("link-foreign", "This link is from another network or another owner. Open it at one of their nodes.")
+                forbidden("link-foreign", "This link is for another network or another owner's nodes. Ask for a new link.")
             }
             Self::Link(Invalid::IssuerExpelled) => {
-                forbidden("link-ended", "The node that made this link was expelled. Ask its sender for a new one.")
+                forbidden("link-ended", "The node that created this link was expelled from the network. Ask for a new link.")
             }
             Self::Link(_) => forbidden("link", "This link is not valid. Check that you have copied all of it."),
             Self::Lacks(right) => forbidden("right", &format!("This token lacks the {} right. Ask for one that has it.", right.name())),
             Self::AdminElsewhere => forbidden(
                 "right",
-                "This node holds its owner's key, so admin requests need a token that this node issued; key pairs are not \
-                    accepted. Create an admin token on this node.",
+                "Admin requests to this node need a token issued by this node, because it stores the owner's private \
+                 key. Key pairs are not accepted. Create an admin token on this node.",
             ),
             Self::Plain => forbidden(
                 "plain-token",
-                "This token was sent over plain HTTP from a public address, so others could read it. Replace it and use https://, or start the \
-             node with --plain-tokens.",
+                "This token was sent over plain HTTP from a public address, so it may have been intercepted. Get a \
+                 new token and use https://. To allow plain HTTP, start the node with --plain-tokens.",
             ),
         }
     }

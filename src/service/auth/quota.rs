@@ -1,7 +1,7 @@
-//! Upload quotas: how many more bytes a token may upload.
+//! Enforces upload quotas, which limit how many bytes a token or key pair may upload in total.
 //!
-//! An upload is aborted as soon as it exceeds what its grant had left when it began. The core deducts the upload from
-//! the quota before it is published, so concurrent uploads to one node cannot exceed the quota together.
+//! An upload is aborted as soon as it exceeds the quota that remained when it began. A finished upload is deducted from
+//! the quota before it becomes visible, so concurrent uploads to one node cannot exceed the quota together.
 
 use gossip_cdn_protocol::model::grant::Grant;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};

@@ -1,4 +1,4 @@
-//! Opens a payload that is stored here, or that must be fetched from another node.
+//! Opens a payload (a blob's content) for reading, and fetches it from a peer if this node does not have it.
 //!
 //! 1. A missing payload is fetched from a peer. A large payload is streamed to the reader while it arrives, and each
 //!    block is verified before it is sent. A reader waits at most [`FIRST_BYTE`] for the first byte. If the reader
@@ -131,7 +131,7 @@ impl Wanted {
             Ok(_) => Ok(true),
             Err(ReadError::Damaged) => Ok(false),
             Err(ReadError::Local(error)) if is_from_remote => {
-                tracing::debug!(%error, "the object store did not send a payload");
+                tracing::debug!(%error, "cannot read a payload from the external object store");
                 Err(Error::RemoteTierUnavailable)
             }
             Err(ReadError::Local(error)) => Err(StoreError(error.to_string()).into()),
@@ -184,7 +184,8 @@ impl Wanted {
     /// lies.
     fn source(&self, reader: PayloadReader) -> Result<Source, Error> {
         if reader.size() != self.missing.size {
-            tracing::warn!(blob = %self.missing.key.blob, "a record has a wrong size for its payload; the payload is not served");
+            tracing::warn!(blob = %self.missing.key.blob, "refusing to serve a blob whose content size differs from \
+             the size in its metadata");
             return Err(Error::NoHolder);
         }
         Ok(match reader {

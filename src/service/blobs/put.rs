@@ -1,5 +1,5 @@
-//! The upload path: receives payloads, and publishes them. To publish a payload is to write the version of a blob that
-//! refers to it.
+//! The upload path: receives a payload (a blob's content) and then publishes it. Publishing means writing a new version
+//! of the blob that refers to the payload.
 //!
 //! An upload has four steps. First, `check_size` and `admit` check the size, the free space on the disk and in the
 //! network, and the number of running uploads (admission control). Then `receive` writes the bytes to the store. Next,

@@ -1,4 +1,4 @@
-//! Streams payload bytes to a reader.
+//! Streams a payload (a blob's content) to a client in chunks.
 //!
 //! 1. Memory does not grow with the payload. Each reader has one chunk in flight. Chunks start small and grow while the
 //!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. So many slow
@@ -82,7 +82,7 @@ impl Reader {
                         Ok(bytes) => break bytes,
                         Err(ReadError::Damaged) => {
                             let nowhere =
-                                |_| io::Error::other("the local copy of the payload is damaged, and no other node has sent a good copy");
+                                |_| io::Error::other("the local copy of the blob is damaged, and no intact copy could be fetched");
                             self.source = wanted.fetch(self.offset).await.map_err(nowhere)?;
                         }
                         Err(ReadError::Local(error)) => return Err(error),
@@ -96,7 +96,7 @@ impl Reader {
                 }
                 Source::Arriving(arriving) => {
                     let verified = arriving.wait_beyond(self.offset).await;
-                    let stalled = || io::Error::new(io::ErrorKind::TimedOut, "the payload stopped arriving");
+                    let stalled = || io::Error::new(io::ErrorKind::TimedOut, "the transfer of the blob from another node was interrupted");
                     (arriving.file(), verified.map_err(|_| stalled())?.min(self.end))
                 }
             };
@@ -111,7 +111,7 @@ impl Reader {
     fn length(&self, readable: u64) -> io::Result<usize> {
         let length = readable.saturating_sub(self.offset).min(self.chunk);
         if length == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the payload is shorter than announced"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the blob's content is shorter than its recorded size"));
         }
         usize::try_from(length).map_err(io::Error::other)
     }

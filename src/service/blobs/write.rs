@@ -1,4 +1,4 @@
-//! Checks the preconditions of writes, deletes and restores blobs, and waits for writes to replicate.
+//! Implements conditional writes, deleting a blob, restoring a version, and waiting for a write to replicate.
 
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ impl Blobs {
     /// Call it after a write or a delete.
     pub async fn make_visible(&self, blob: BlobId) {
         if !self.driver.make_visible(blob).await {
-            tracing::debug!(%blob, "some live members have not yet confirmed that they can serve the new record");
+            tracing::debug!(%blob, "some live nodes have not yet confirmed that the write is visible to their clients");
         }
     }
 

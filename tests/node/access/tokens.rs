@@ -88,7 +88,7 @@ fn an_expired_a_revoked_a_foreign_and_a_forged_token_each_get_their_own_sentence
     assert_eq!(ask(&node, &revoked, "PUT", "/a.txt").status, 201);
     let mut forged = revoked.clone().into_bytes();
     forged[6] = if forged[6] == b'A' { b'B' } else { b'A' };
-    assert!(said(str::from_utf8(&forged).unwrap()).contains("not a valid token"));
+    assert!(said(str::from_utf8(&forged).unwrap()).contains("token is not valid"));
     run(&node, &["revoke", &revoked]);
     assert!(said(&revoked).contains("was revoked"));
     assert!(said(&token(&other, &[])).contains("another network"));
@@ -96,7 +96,7 @@ fn an_expired_a_revoked_a_foreign_and_a_forged_token_each_get_their_own_sentence
     assert!(said(&short).contains("expired at 2"));
     let list = run(&node, &["tokens"]);
     assert!(list.contains("expired") && list.lines().any(|line| line.contains("laptop") && line.contains("revoked")), "{list}");
-    assert!(failure(&node, &["revoke", "0123456789abcdef"]).contains("does not know any token"));
+    assert!(failure(&node, &["revoke", "0123456789abcdef"]).contains("No token with that id"));
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_token_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_togethe
     for said in
         [ask(&first, &token, "PUT", "/a.txt").problem(403), ask(&second, &token, "POST", "/messages").problem(403), form(&second), chunked]
     {
-        assert!(said.contains("only 5 more bytes"), "{said}");
+        assert!(said.contains("remaining quota of 5 bytes"), "{said}");
     }
     assert_eq!(first.status()["blobs"], 4);
 }
@@ -198,12 +198,12 @@ fn an_expulsion_ends_all_key_pairs_and_what_that_node_has_signed() {
     let upload = |pair: &str| curl(&["-u", pair, "-d", "hello", &kept.url("/blobs")]);
     let old = pair(&founder);
     eventually("another node takes the pair", || upload(&old).starts_with("http"));
-    assert!(upload(&format!("{old}x")).contains("no such access key"));
+    assert!(upload(&format!("{old}x")).contains("access key or its secret is wrong"));
     assert!(!kept.as_admin("GET", "/tokens").text().contains(old.split_once(':').unwrap().1));
     let (of_founder, of_out, link) = (token(&founder, &[]), token(&out, &[]), share(&out, &out.upload("a.txt", b"a"), &[]));
     assert_eq!(ask(&kept, &of_out, "GET", "/blobs").status, 200);
     run(&founder, &["expel", out.id()]);
-    eventually("the pair has ended", || upload(&old).contains("knew its secret was expelled"));
+    eventually("the pair has ended", || upload(&old).contains("stored its secret was expelled"));
     assert!(ask(&kept, &of_out, "GET", "/blobs").problem(401).contains("expelled"));
     assert!(kept.get_with(&link, &[ELSEWHERE]).problem(403).contains("expelled"));
     assert_eq!(ask(&kept, &of_founder, "GET", "/blobs").status, 200);
@@ -321,7 +321,7 @@ fn nothing_of_one_owner_holds_at_the_node_of_another() {
         assert!(ask(other, &token, "GET", "/blobs").problem(401).contains("another owner"));
         assert!(other.get(&share(issuer, &issuer.upload("a.txt", b"a"), &[])).problem(403).contains("another owner"));
     }
-    assert!(curl(&["-u", &pair, &guest.url("/blobs")]).contains("no such access key"));
+    assert!(curl(&["-u", &pair, &guest.url("/blobs")]).contains("access key or its secret is wrong"));
     run(&founder, &["expel", "ada"]);
     assert!(curl(&["-u", &pair, &founder.url("/blobs")]).contains("a.txt"), "the guest never knew the secret");
 }
@@ -389,11 +389,11 @@ fn no_other_node_issues_a_way_to_the_key_of_the_owner() {
     let [founder, other] = network(&[]);
     let [of_founder, of_other] = [&founder, &other].map(|node| token(node, &["--may", "admin"]));
     for path in ["/key/backup", "/invitations", "/tokens"] {
-        assert!(ask(&founder, &of_other, "POST", path).problem(403).contains("token that this node issued"));
+        assert!(ask(&founder, &of_other, "POST", path).problem(403).contains("token issued by this node"));
         assert!(ask(&founder, &of_founder, "POST", path).status < 300);
     }
     assert_eq!((ask(&founder, &of_other, "PUT", "/a.txt").status, ask(&other, &of_founder, "POST", "/tokens").status), (201, 201));
     let pair = founder.as_admin("POST", "/tokens?may=admin&s3=true").json();
     let pair = ["id", "secret"].map(|field| pair[field].as_str().unwrap()).join(":");
-    assert!(curl(&["-u", &pair, "-d", "", &founder.url("/key/backup")]).contains("token that this node issued"));
+    assert!(curl(&["-u", &pair, "-d", "", &founder.url("/key/backup")]).contains("token issued by this node"));
 }

@@ -70,7 +70,7 @@ fn say(node: &Node, text: &str, query: &str) {
     let mut answer = post();
     if answer.status == 503 {
         let problem = answer.problem(503);
-        assert!(problem.contains("switching to a new key"), "{problem}");
+        assert!(problem.contains("replacing its identity key"), "{problem}");
         answer = post();
     }
     assert!([201, 202].contains(&answer.status), "{}", answer.status);

@@ -283,7 +283,7 @@ fn a_reader_of_the_stream_that_stands_still_reads_why_it_is_dropped_and_goes_on_
     assert!(!read.is_empty() && read.len() < bodies.len(), "it was sent what was on its way: {}", read.len());
     let (rest, dropped) = text.rsplit_once("event: dropped\ndata: ").expect("it is told");
     let last = rest.rsplit_once("id: ").expect("with where to go on").1.trim();
-    assert!(dropped.starts_with("You read nothing for 1") && dropped.contains(&format!("Last-Event-ID: {last}.")), "{dropped}");
+    assert!(dropped.starts_with("The client read no events for 1") && dropped.contains(&format!("Last-Event-ID: {last}.")), "{dropped}");
     let mut again = Events::open(&node.server, "/messages/stream", Some(last));
     while read.len() < bodies.len() {
         read.push(again.next("message").1["body"].as_str().expect("text").to_owned());

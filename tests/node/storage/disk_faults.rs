@@ -97,7 +97,7 @@ fn heals(is_journal_there: bool) {
     // The node still runs, reports the fault, and serves what it has.
     node.get("/readyz").problem(503);
     let health = node.get("/healthz");
-    assert!(health.status == 200 && health.text().starts_with("ailing: ") && health.text().contains("space"), "{}", health.text());
+    assert!(health.status == 200 && health.text().starts_with("degraded: ") && health.text().contains("space"), "{}", health.text());
     eventually("what is here is read", || node.get(&stored[0].0).status == 200);
     check(&node, &stored);
     node.put("/c.txt", b"c").problem(507);

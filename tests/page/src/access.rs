@@ -104,7 +104,7 @@ fn no_view_breaks_a_rule_of_access_light_or_dark_wide_or_narrow() {
 fn everything_is_reached_by_the_keyboard_and_every_view_is_announced() {
     let network = Network::of(1);
     let browser = Browser::at(&network.nodes[0].url("/"));
-    browser.says("main", "Nothing is stored yet");
+    browser.says("main", "No blobs yet");
     const TAB: &str = "\u{e004}";
     let mut reached = Vec::new();
     for _ in 0..12 {

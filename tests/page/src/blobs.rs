@@ -8,7 +8,7 @@ use crate::browser::Browser;
 fn a_blob_written_elsewhere_appears_by_itself_and_spreads_before_ones_eyes() {
     let network = Network::of(3);
     let browser = Browser::at(&network.nodes[0].url("/"));
-    browser.says("main", "Nothing is stored yet");
+    browser.says("main", "No blobs yet");
     let path = network.nodes[1].upload("news.txt", b"heard it?");
     browser.says("table.blobs", "news.txt");
     browser.press("news.txt");
@@ -56,9 +56,9 @@ fn a_blob_is_deleted_after_a_question_and_everywhere() {
     assert_eq!(network.nodes[0].get(&path).status, 200, "who keeps it keeps it");
     browser.press("Delete");
     browser.js("[...document.querySelectorAll('dialog button')].find((button) => button.value === 'yes').click()", vec![]);
-    browser.says("#toasts", "is deleted");
+    browser.says("#toasts", "Deleted");
     eventually("it is gone elsewhere", || network.nodes[1].get(&path).status == 410);
-    browser.says("main", "Nothing is stored yet");
+    browser.says("main", "No blobs yet");
     browser.go(&page);
     browser.says("main", "This blob was deleted");
 }
@@ -122,5 +122,5 @@ fn the_list_is_searched_sorted_and_paged() {
     browser.says("table.blobs", "file-07.txt");
     browser.js("document.querySelector('input[type=search]').value = ''", vec![]);
     browser.type_into("input[type=search]", "nothing like it");
-    browser.says("main", "No blob has a name with a word that begins with");
+    browser.says("main", "No file name contains a word starting with");
 }

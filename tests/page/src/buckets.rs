@@ -18,7 +18,7 @@ const FILES: [(&str, &str); 3] = [
 fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own_name() {
     let node = Node::start(&["--closed", "--host", "site.localhost=site"]);
     let browser = Browser::at(&node.url("/#/buckets"));
-    browser.says("main", "no bucket yet");
+    browser.says("main", "No buckets yet");
     for (key, text) in FILES {
         node.put(&format!("/site/{key}"), text.as_bytes());
     }
@@ -48,7 +48,7 @@ fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own
     browser.says(".chip", "public");
     browser.press("<b>.svg");
     browser.says("h1", "site/blobs/<b>.svg");
-    browser.press("← Its folder");
+    browser.press("← Back to folder");
     browser.press("new.txt");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "new").unwrap();

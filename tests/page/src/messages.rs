@@ -19,7 +19,7 @@ fn a_message_posted_here_is_seen_there_with_its_number() {
     let (here, there) = (Browser::at(&other.url("/#/messages")), Browser::at(&founder.url("/#/messages")));
     for browser in [&here, &there] {
         browser.says("main", "2 voters");
-        browser.says("main", "No message yet");
+        browser.says("main", "No messages yet");
     }
     say(&here, "<b>hello</b> there", "causal");
     here.says(".say [role=status]", "Delivered");

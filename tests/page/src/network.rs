@@ -79,14 +79,14 @@ fn the_bootstrap_node_shows_the_whole_network_live() {
     let browser = Browser::at(&format!("{}/", network.bootstrap.url));
     browser.eventually("all are drawn", "document.querySelectorAll('.map .node.alive').length === 3");
     browser.eventually("exchanges pulse", "document.querySelectorAll('.map .edges path').length > 0");
-    browser.says(".figures", "all alive nodes agree");
+    browser.says(".figures", "all live nodes are in sync");
     let fourth = Node::joined(&network.bootstrap);
     browser.eventually("a newcomer is drawn", &format!("document.querySelector('tr[data-id=\"{}\"]')", fourth.id()));
     let id = network.nodes[2].id().to_owned();
     network.nodes[2].server.kill();
     browser.eventually("a silent one is dead", &format!("document.querySelector('tr[data-id=\"{id}\"]')?.dataset.state === 'dead'"));
     network.bootstrap.kill();
-    browser.says("#banner", "does not answer");
+    browser.says("#banner", "is not responding");
 }
 
 #[test]
@@ -113,9 +113,9 @@ fn a_lag_told_a_round_ago_says_when_and_midnight_is_the_hour_zero() {
 fn a_node_is_introduced_by_its_address() {
     let (one, two) = (Node::alone(), Node::alone());
     let browser = Browser::at(&one.url("/#/network"));
-    browser.says("main", "This node knows no other");
+    browser.says("main", "This node has no peers");
     browser.type_into("input[type=url]", &two.server.url);
-    browser.press("Introduce");
+    browser.press("Add");
     browser.eventually("it is a member", &format!("document.querySelector('tr[data-id=\"{}\"]')?.dataset.state === 'alive'", two.id()));
 }
 
@@ -126,7 +126,7 @@ fn a_node_that_goes_away_is_missed_and_comes_back_by_itself() {
     let browser = Browser::at(&node.url("/"));
     browser.says("table.blobs", "before.txt");
     node.server.kill();
-    browser.says("#banner", "This node does not answer");
+    browser.says("#banner", "This node is not responding");
     assert!(browser.text("table.blobs").contains("before.txt"), "what was there stays");
     node.restart();
     node.upload("after.txt", b"x");

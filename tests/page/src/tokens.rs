@@ -21,13 +21,13 @@ fn with_one_token_a_browser_uploads_previews_downloads_and_shares_at_a_private_n
     let give = |token: &serde_json::Value, asked: &str| {
         browser.says("dialog[open]", asked);
         browser.type_into("dialog[open] input", token["secret"].as_str().unwrap());
-        browser.press("Use it");
+        browser.press("Use token");
     };
     give(&json!({"secret": "wrong"}), "needs a token");
-    give(&reader, "not a valid token");
-    browser.says("main", "Nothing is stored yet");
+    give(&reader, "token is not valid");
+    browser.says("main", "No blobs yet");
     browser.type_into("#files", &picture);
-    give(&writer, "may not write");
+    give(&writer, "does not have the write right");
     browser.press("Details");
     browser.eventually("the picture shows", "document.querySelector('img.preview')?.naturalWidth === 200");
     browser.press("Download");

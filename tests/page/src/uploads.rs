@@ -101,7 +101,7 @@ fn an_upload_that_found_nobody_is_tried_again_by_a_press() {
     browser.says("label.button", "choose files");
     node.server.kill();
     browser.type_into("#files", path.to_str().unwrap());
-    browser.says(".upload .note", "the node does not answer");
+    browser.says(".upload .note", "the node is not responding");
     node.restart();
     browser.press("Try again");
     browser.says(".result .name", "patient.txt");
@@ -184,9 +184,9 @@ fn a_node_that_wants_its_token_is_given_it() {
     browser.type_into("#files", path.to_str().unwrap());
     browser.says("dialog", "write token");
     browser.type_into("dialog input", "a wrong one");
-    browser.press("Use it");
-    browser.says("dialog", "not the token");
+    browser.press("Use token");
+    browser.says("dialog", "token is not correct");
     browser.type_into("dialog input", "a-long-enough-secret-of-this-node");
-    browser.press("Use it");
+    browser.press("Use token");
     browser.says(".result .name", "a.txt");
 }
