@@ -1,4 +1,4 @@
-//! The JSON of blobs: their descriptions, versions and holders.
+//! Response types of the blob API.
 
 use std::collections::BTreeMap;
 
@@ -10,47 +10,47 @@ use crate::headers::entity_tag;
 use crate::links::link_of;
 use crate::time::rfc3339;
 
-/// The description of a blob.
+/// The metadata of a blob.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct BlobResponse {
-    /// Its GUID.
+    /// The blob's GUID.
     pub id: String,
-    /// Its link at this node.
+    /// The blob's URL on this node.
     pub url: String,
-    /// Its winner.
+    /// The id of the current version.
     version: String,
-    /// The winner's entity tag. A deleted blob has none, and no fields about its bytes.
+    /// The ETag of the current version. For a deleted blob, this and the other content fields are absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<String>,
-    /// Bytes.
+    /// The size in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
-    /// Media type.
+    /// The media type.
     #[serde(skip_serializing_if = "Option::is_none")]
     media_type: Option<String>,
-    /// File name, if it has one.
+    /// The file name, or null if the blob has none.
     file_name: Option<String>,
-    /// Its bucket, if it is an object.
+    /// The bucket's name, if the blob is an object in a bucket.
     #[serde(skip_serializing_if = "Option::is_none")]
     bucket: Option<String>,
-    /// Its key there. The empty key holds the settings of the bucket.
+    /// The object's key. The object with the empty key stores the bucket's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    /// BLAKE3 of the bytes, in hexadecimal.
+    /// The BLAKE3 hash of the content, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     blake3: Option<String>,
-    /// SHA-256 of the bytes, in hexadecimal.
+    /// The SHA-256 hash of the content, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     sha256: Option<String>,
-    /// When that version was written.
+    /// When the current version was written.
     pub created: String,
-    /// True if the blob is deleted, else absent.
+    /// True if the blob is deleted; otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     deleted: bool,
-    /// True if the blob has concurrent versions, else absent.
+    /// True if the blob has concurrent versions; otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     conflict: bool,
-    /// On how many nodes it is known to be durable; only if the request has `?copies`.
+    /// The number of nodes known to store the blob durably. Present only if the request has `?copies`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,
 }
@@ -60,83 +60,83 @@ pub struct BlobResponse {
 pub struct Page {
     /// The blobs.
     pub blobs: Vec<BlobResponse>,
-    /// The cursor of the next page; null at the end.
+    /// The cursor for the next page, or null on the last page.
     pub next: Option<String>,
 }
 
-/// The live versions of a blob.
+/// The current version of a blob and any versions that conflict with it.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Versions {
-    /// The blob.
+    /// The blob's GUID.
     pub id: String,
-    /// Its link at this node.
+    /// The blob's URL on this node.
     pub url: String,
-    /// The winner.
+    /// The id of the current version, which is the one that downloads return.
     pub winner: String,
-    /// Why it won.
+    /// An explanation of why that version is the current one.
     pub reason: String,
-    /// All of them, the winner first.
+    /// The versions, starting with the current one.
     pub versions: Vec<LiveVersion>,
 }
 
-/// One version.
+/// A version of a blob that no later write has replaced.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct LiveVersion {
-    /// Its name.
+    /// The version id.
     pub version: String,
-    /// Its vector clock: for each node id, the stamp of that node's last write that the writer had seen.
+    /// The vector clock. It maps each node id to the timestamp of that node's latest write that this version includes.
     pub clock: BTreeMap<String, String>,
-    /// When it was written, on the hybrid clock of its origin, in hexadecimal.
+    /// The hybrid logical clock timestamp of the write, in hexadecimal.
     pub stamp: String,
-    /// The same, as a time.
+    /// When the version was written.
     pub created: String,
-    /// The node that wrote it. The origin of a conditional write is the history, and begins with ffffffff.
+    /// The id of the node that wrote the version. Conditional writes have a special id that starts with `ffffffff`.
     pub origin: String,
-    /// Whether it is a tombstone; then the rest is null.
+    /// Whether the version is a deletion marker. If so, the content fields are null.
     pub deleted: bool,
-    /// Bytes.
+    /// The size in bytes.
     pub size: Option<u64>,
-    /// Entity tag.
+    /// The ETag.
     pub etag: Option<String>,
-    /// Media type.
+    /// The media type.
     pub media_type: Option<String>,
-    /// File name.
+    /// The file name.
     pub file_name: Option<String>,
-    /// Its bucket, if it is an object.
+    /// The bucket's name, if the blob is an object in a bucket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
-    /// Its key there. The empty key holds the settings of the bucket.
+    /// The object's key. The object with the empty key stores the bucket's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// BLAKE3 of the bytes, in hexadecimal.
+    /// The BLAKE3 hash of the content, in hexadecimal.
     pub blake3: Option<String>,
-    /// SHA-256 of the bytes, in hexadecimal.
+    /// The SHA-256 hash of the content, in hexadecimal.
     pub sha256: Option<String>,
 }
 
-/// The nodes that hold the winner's payload durably.
+/// The nodes that durably store the current version of a blob.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HoldersResponse {
-    /// The blob.
+    /// The blob's GUID.
     pub id: String,
-    /// Its winner.
+    /// The id of the current version.
     pub version: String,
-    /// The nodes that confirmed that they hold it.
+    /// The nodes that confirmed that they store the content.
     pub holders: Vec<Holder>,
-    /// How many members were asked.
+    /// The number of nodes that were queried.
     pub asked: usize,
-    /// How many live members there are, this one included.
+    /// The number of live members, including this node.
     pub members: usize,
-    /// How many of them should keep it. Further holders have it in their cache, or are about to hand it off.
+    /// The target number of copies. Any additional copies are cached, or are being moved to other nodes.
     pub wanted: usize,
 }
 
-/// A node that holds a payload.
+/// A node that stores a blob's content.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Holder {
-    /// Its id.
+    /// The node id.
     pub id: String,
-    /// Its base URL.
+    /// The node's base URL.
     pub address: String,
 }
 

@@ -1,4 +1,4 @@
-//! The JSON of buckets and their lists of keys.
+//! Response types of the bucket API.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -6,51 +6,51 @@ use utoipa::ToSchema;
 /// A bucket.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BucketResponse {
-    /// Its name.
+    /// The bucket's name.
     pub name: String,
-    /// Its link at this node, which ends in a slash.
+    /// The bucket's URL on this node, with a trailing slash.
     pub url: String,
-    /// When it was made.
+    /// When the bucket was created.
     pub created: String,
-    /// Whether it was made public.
+    /// Whether the bucket is public.
     pub public: bool,
-    /// Whether its readers need a token at this node.
+    /// Whether reading the bucket from this node requires a token.
     pub needs_token: bool,
 }
 
 /// A page of buckets.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BucketsResponse {
-    /// The buckets, by name.
+    /// The buckets, sorted by name.
     pub buckets: Vec<BucketResponse>,
-    /// The `after` of the next page; null at the end.
+    /// The value to pass as `after` for the next page, or null on the last page.
     pub next: Option<String>,
 }
 
 /// A page of keys.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct KeysResponse {
-    /// Their bucket.
+    /// The bucket that was listed.
     pub bucket: BucketResponse,
-    /// The folders, each with the prefix and the delimiter.
+    /// The folders (common prefixes). Each one starts with the requested prefix and ends with the delimiter.
     pub folders: Vec<String>,
-    /// The objects, in the order of the bytes of their keys.
+    /// The objects, sorted bytewise by key.
     pub objects: Vec<ObjectResponse>,
-    /// The `after` of the next page; null at the end.
+    /// The value to pass as `after` for the next page, or null on the last page.
     pub next: Option<String>,
 }
 
 /// An object in a list.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ObjectResponse {
-    /// Its GUID.
+    /// The object's GUID.
     pub id: String,
-    /// Its whole key.
+    /// The object's full key, including the prefix.
     pub key: String,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// BLAKE3 of the bytes, in hexadecimal.
+    /// The BLAKE3 hash of the content, in hexadecimal.
     pub blake3: String,
-    /// When its winner was written.
+    /// When the current version was written.
     pub created: String,
 }

@@ -1,45 +1,45 @@
-//! The JSON of the event stream `/events`.
+//! The JSON data of the server-sent events that `GET /events` streams.
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// The data of an event. An event has the name of its schema, in lower case.
+/// The data of an event. The event type is `record`, `holder`, `member` or `exchange`.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 pub enum EventData {
-    /// A record changed durably on this node: its blob was written or deleted, here or elsewhere.
+    /// A blob was written or deleted on any node, and this node has saved the change.
     Record {
-        /// The blob.
+        /// The blob's GUID.
         id: String,
-        /// Its winner.
+        /// The id of the current version.
         version: String,
-        /// Whether the winner is a tombstone.
+        /// Whether the blob is now deleted.
         deleted: bool,
-        /// How many live versions there are; more than one is a conflict.
+        /// The number of concurrent versions. More than one means that there is a conflict.
         versions: usize,
     },
-    /// A node holds a blob's payload durably: this one, or one that sent its receipt.
+    /// This node has stored a blob's content durably, or another node has confirmed that it did.
     Holder {
-        /// The blob.
+        /// The blob's GUID.
         id: String,
-        /// The node.
+        /// The id of the node that stores the content.
         node: String,
     },
-    /// A member is new or has another state.
+    /// A member joined, or its state changed.
     Member {
-        /// The node.
+        /// The member's node id.
         id: String,
-        /// alive, suspect, dead, left or forgotten.
+        /// The new state: `alive`, `suspect`, `dead`, `left` or `forgotten`.
         state: &'static str,
     },
-    /// A node called another one.
+    /// One node sent a request to another.
     Exchange {
-        /// The calling node.
+        /// The id of the node that sent the request.
         from: String,
-        /// The called node.
+        /// The id of the node that received the request.
         to: String,
-        /// The purpose: exchange (do our records differ?), records (where?), rumor (something new), payload, members,
-        /// probe, messages.
+        /// The purpose of the request: `exchange` (check whether the nodes' records differ), `records` (find the
+        /// differences), `rumor` (push an update), `payload`, `members`, `probe` or `messages`.
         kind: &'static str,
     },
 }

@@ -1,4 +1,4 @@
-//! The values of `ETag` and `Content-Type`.
+//! Formats `ETag` header values and normalizes `Content-Type` values.
 
 use std::borrow::Cow;
 

@@ -1,11 +1,11 @@
-//! The URL paths under which the native HTTP API serves the objects in buckets.
+//! Builds and parses the URL paths of objects in buckets, for the native HTTP API.
 //!
 //! Each owner (a party that runs nodes in a closed network) has its own namespace of buckets. An open network has a
 //! single namespace.
 //!
 //! | path | bucket |
 //! |---|---|
-//! | `/BUCKET/KEY` | a bucket of this node's owner, unless a route has the same name |
+//! | `/BUCKET/KEY` | a bucket of this node's owner, unless its name collides with an API path |
 //! | `/-/buckets/BUCKET/KEY` | any bucket of this node's owner |
 //! | `/~OWNER/BUCKET/KEY` | a bucket of the given owner |
 

@@ -1,4 +1,4 @@
-//! What the APIs and their clients share: JSON bodies, URL paths, and the notation of sizes and times.
+//! Types and formats shared by the HTTP APIs and their clients: JSON bodies, URL paths, byte sizes and times.
 //!
 //! This crate does no I/O and depends on no HTTP framework, so a client can use it without building a node.
 

@@ -1,7 +1,7 @@
-//! The URL paths of blobs.
+//! Builds and parses the URLs of blobs.
 //!
-//! A printed link ends in the file's name, because many programs look at the end of a link. The link without the name
-//! always works too, and is the one sent in the `Location` header.
+//! URLs shown to users end in the file name, because many programs derive a file's name or type from its URL. The URL
+//! without the name also works, and is the one sent in the `Location` header.
 
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::{BlobId, Payload};

@@ -1,4 +1,5 @@
-//! The map of a network, in JSON. A node and a bootstrap node answer `GET /network` in the same form.
+//! Response types of `GET /network`, which describes the members and their recent gossip. Nodes and bootstrap nodes
+//! (discovery servers) use the same format.
 
 use gossip_cdn_protocol::{Member, NodeId, WallTime};
 use serde::Serialize;
@@ -7,79 +8,79 @@ use uuid::Uuid;
 
 use crate::time::rfc3339;
 
-/// The map of the network.
+/// The members of the network and their recent gossip exchanges.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Map {
-    /// The members, in the order of their ids.
+    /// The members, sorted by node id.
     pub nodes: Vec<NodeView>,
-    /// The exchanges of the last minute.
+    /// The gossip exchanges in the last minute.
     pub exchanges: Vec<Exchange>,
 }
 
-/// A member.
+/// A member of the network.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MemberView {
-    /// Its node id, a GUID.
+    /// The member's node id, a GUID.
     #[schema(example = "67e55044-10b1-826f-9247-bb680e5fe0c8")]
     pub id: String,
-    /// Its base URL.
+    /// The member's base URL.
     #[schema(example = "http://127.0.0.1:7701")]
     pub address: String,
-    /// `alive`, `dead` or `left`; nodes also say `suspect` and `forgotten`. For a bootstrap node, a member is dead
-    /// after 15 s of silence.
+    /// `alive`, `suspect`, `dead`, `left` or `forgotten`. A bootstrap node reports only `alive`, `dead` and `left`, and
+    /// considers a member dead after 15 seconds without contact.
     #[schema(example = "alive")]
     pub state: &'static str,
-    /// Its incarnation number, which grows at each restart and refutation.
+    /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
     pub incarnation: u64,
-    /// When it was last heard, in RFC 3339; null if never since the start.
+    /// The time of the last contact with the member (RFC 3339), or null if there has been none since startup.
     pub last_seen: Option<String>,
 }
 
-/// A member with its report.
+/// A member and the status that it last reported.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct NodeView {
     /// The member.
     #[serde(flatten)]
     pub member: MemberView,
-    /// True for the node that answers, else absent.
+    /// True for the node that sent this response; otherwise absent.
     #[serde(rename = "self", skip_serializing_if = "std::ops::Not::not")]
     pub is_self: bool,
-    /// Its report.
+    /// The status that the member last reported.
     #[serde(flatten)]
     pub report: Report,
 }
 
-/// What a member reports of itself. Everything is null until it has reported.
+/// The status that a member reports about itself. All fields are null until its first report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Report {
-    /// The version of its program.
+    /// The member's software version.
     pub version: Option<String>,
-    /// Its live blobs.
+    /// The number of blobs, excluding deleted ones.
     pub blobs: Option<u64>,
-    /// Its records, tombstones included.
+    /// The number of blob records, including those of deleted blobs.
     pub records: Option<u64>,
-    /// Bytes of the payloads it holds.
+    /// The total size of the blob content that the member stores, in bytes.
     pub payload_bytes: Option<u64>,
-    /// Payloads on their way to it.
+    /// The number of payloads (blob contents) that the member still needs to fetch.
     pub wanted: Option<u64>,
-    /// Messages delivered there.
+    /// The number of messages that the member has delivered.
     pub messages: Option<u64>,
-    /// The message history that it belongs to; null without one.
+    /// The id of the member's message history (message log), or null if it has none.
     pub history: Option<Uuid>,
-    /// Root of its record set: equal roots, equal sets.
+    /// A fingerprint of the member's records. Members with the same fingerprint have the same records.
     pub root: Option<String>,
-    /// When it reported this, in RFC 3339.
+    /// When the member sent this report (RFC 3339).
     pub reported: Option<String>,
 }
 
-/// An exchange.
+/// A gossip exchange between two nodes.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Exchange {
-    /// The node that called, or that reported the exchange.
+    /// The id of the node that started or reported the exchange.
     pub from: String,
-    /// The other node.
+    /// The id of the other node.
     pub to: String,
-    /// When the exchange was noted, in RFC 3339.
+    /// When the exchange was recorded (RFC 3339).
     pub last_seen: String,
 }
 

@@ -1,64 +1,65 @@
-//! The JSON of members and invitations.
+//! Request and response types of the membership and invitation API.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The members.
+/// The membership list.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Members {
-    /// The members that this node knows, itself included.
+    /// The members that this node knows, including itself.
     pub members: Vec<MemberResponse>,
 }
 
-/// A member.
+/// A member of the network.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MemberResponse {
-    /// Its identity.
+    /// The member's node id.
     pub id: String,
-    /// Its base URL.
+    /// The member's base URL.
     pub address: String,
-    /// In a closed network, the name of its owner.
+    /// The name of the member's owner. Present only in a closed network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// In a closed network, the eight digits with which the GUIDs of its owner end.
+    /// The owner's number, as eight hexadecimal digits. The GUIDs of the owner's blobs end in these digits. Present
+    /// only in a closed network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner_number: Option<String>,
-    /// Present if more members came with its invitation than that was for.
+    /// True if the member's invitation was used by more nodes than it allowed; otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub overbooked: bool,
-    /// alive, suspect, dead, left, forgotten or expelled.
+    /// `alive`, `suspect`, `dead`, `left`, `forgotten` or `expelled`.
     pub state: &'static str,
-    /// Its incarnation number, which grows at each restart and refutation.
+    /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
     pub incarnation: u64,
-    /// When this node last heard from it; null if never since this node started.
+    /// The time of the last contact with the member, or null if there has been none since this node started.
     pub last_seen: Option<String>,
-    /// Whether it is this node.
+    /// Whether the member is the node that sent this response.
     #[serde(rename = "self")]
     pub is_self: bool,
 }
 
-/// The address of a node.
+/// The node to connect to.
 #[derive(Debug, Deserialize, ToSchema)]
 pub struct Introduction {
-    /// Its base URL, such as `http://127.0.0.1:7702`.
+    /// The node's base URL, such as `http://127.0.0.1:7702`.
     pub address: String,
 }
 
-/// An invitation.
+/// An invitation to a closed network.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct InvitationResponse {
-    /// What the new node gets: `gossip-cdn node --join INVITATION`. Keep it secret.
+    /// The secret invitation code. Use it on the new node: `gossip-cdn node --join INVITATION`.
     pub invitation: String,
-    /// How many nodes may join with it.
+    /// The number of nodes that may join with the invitation.
     pub nodes: u32,
-    /// When it expires.
+    /// When the invitation expires.
     pub until: String,
 }
 
-/// The key of an owner.
+/// A backup of an owner's secret key.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct KeyBackup {
-    /// A node that starts with `--join` and this text has the key. It never expires; keep it secret.
+    /// The backup. To restore the key, start a node with `--join` and this value. It never expires, so keep it secret.
     pub key: String,
 }

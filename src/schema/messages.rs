@@ -1,57 +1,58 @@
-//! The JSON of the message history.
+//! Response types of the message API (`/messages`).
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// A message that was accepted.
+/// The id and delivery status of a message.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AcceptedMessage {
-    /// Its name.
+    /// The message id.
     pub id: String,
-    /// The node that accepted it.
+    /// The id of the node that accepted the message from the client.
     pub origin: String,
-    /// Its number among the messages of that node and channel.
+    /// The message's sequence number, counted per origin node and channel.
     pub sequence: u64,
-    /// causal or ordered.
+    /// `causal` or `ordered`.
     pub channel: &'static str,
-    /// pending or delivered.
+    /// `pending` or `delivered`.
     pub status: &'static str,
-    /// The decision that gave it its number; only for a delivered ordered message.
+    /// The consensus log position of the batch that contains the message. Set only for a delivered ordered message.
     pub slot: Option<u64>,
-    /// Its number in the common order; only for a delivered ordered message.
+    /// The message's position in the total order, which is the same on every node. Set only for a delivered ordered
+    /// message.
     pub number: Option<u64>,
 }
 
-/// A message of the history.
+/// A message and its metadata.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MessageResponse {
-    /// Its name and state.
+    /// The message's id and delivery status.
     #[serde(flatten)]
     pub taken: AcceptedMessage,
     /// Media type of the body.
     pub media_type: String,
-    /// The body: text, or base64 if `encoding` says so.
+    /// The body, as text or as base64 (see `encoding`).
     pub body: String,
-    /// `base64` if the body is not text, else absent.
+    /// `base64` if the body is binary; otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encoding: Option<&'static str>,
-    /// When its origin accepted it, by that node's clock.
+    /// When the origin node accepted the message, according to that node's clock.
     pub sent: String,
-    /// When this node delivered it, by this node's clock.
+    /// When this node delivered the message, according to this node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delivered: Option<String>,
-    /// The cursor to continue after it.
+    /// The value to pass as `after` to list the messages that follow this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// A page of the history.
+/// A page of messages.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HistoryPage {
-    /// Delivered messages in the order in which this node delivered them, pending ones in the order of their names.
+    /// The messages. Delivered messages are in this node's delivery order, and pending messages are sorted by id.
     pub messages: Vec<MessageResponse>,
-    /// The cursor of the next page; null at the end. A page before the end may be short or empty.
+    /// The cursor for the next page, or null on the last page. Any page may be short or empty.
     pub next: Option<String>,
-    /// Whether this node has everything that a majority of the voters had.
+    /// Whether this node has caught up with a majority of the voting nodes.
     pub synchronised: bool,
 }

@@ -1,71 +1,73 @@
-//! The JSON of `/-/placement`.
+//! Response types of `/-/placement`, which reports replication settings and storage usage.
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Placement as this node sees it.
+/// The replication settings and storage usage, as seen by this node. A payload is the content of a blob.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct PlacementResponse {
-    /// How many nodes keep each payload: a number, or `all`.
+    /// The replication factor: the number of nodes that store each payload, or `all`.
     pub copies: String,
-    /// After so many seconds other nodes take over from one that is dead or has left.
+    /// How long a node may be offline, in seconds, before its data is replicated to other nodes.
     pub away: u32,
-    /// Bytes that this node gives to payloads.
+    /// This node's storage capacity, in bytes.
     pub space: u64,
-    /// Payloads that it keeps.
+    /// The number of payloads that this node stores as replicas, excluding its cache.
     pub kept: u64,
-    /// Their bytes.
+    /// The total size of this node's replicas, in bytes.
     pub kept_bytes: u64,
-    /// Bytes of its cache.
+    /// The size of this node's cache, in bytes.
     pub cached_bytes: u64,
-    /// Payloads that it keeps or should keep, and that have too few copies on live nodes; at most 16,384 are counted.
+    /// The number of under-replicated payloads that this node stores or should store. At most 16,384 are counted.
     pub short: usize,
-    /// Payloads that it will fetch, hand off, or count again; likewise.
+    /// The number of payloads in the repair queue, waiting for a transfer or a replica check. At most 16,384 are
+    /// counted.
     pub open: usize,
-    /// Whether it is going through all payloads, so that both numbers may still grow.
+    /// Whether this node is still scanning its payloads. If so, `short` and `open` may increase.
     pub sweeping: bool,
-    /// Whether it is being drained.
+    /// Whether this node is being drained, which moves its data to other nodes.
     pub draining: bool,
-    /// The most copies that the other nodes could keep without this one.
+    /// The highest replication factor that the network could support without this node.
     pub copies_elsewhere: usize,
-    /// The nodes that keep payloads; none while `copies` is `all`.
+    /// The nodes that store replicas. Empty if `copies` is `all`.
     pub nodes: Vec<CapacityResponse>,
     /// The object store of this node, if it has one.
     pub object_store: Option<ObjectStoreResponse>,
 }
 
-/// What a node has in its object store.
+/// A node's usage of its external object store.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ObjectStoreResponse {
-    /// Bytes of the payloads there.
+    /// The total size of the payloads in the object store, in bytes.
     pub bytes: u64,
-    /// Those of them that are on the disk too.
+    /// The bytes in the object store that are also cached on the local disk.
     pub cached_bytes: u64,
-    /// Bytes that wait on the disk to be sent.
+    /// The bytes on the local disk that are waiting to be uploaded to the object store.
     pub unsent_bytes: u64,
-    /// Objects that wait to be deleted.
+    /// The number of objects that are waiting to be deleted from the object store.
     pub undeleted: u64,
-    /// Whether requests to it fail. Only the node's log says why, because the reason may quote an access key.
+    /// Whether requests to the object store are failing. The error appears only in the node's log, because it may
+    /// contain an access key.
     pub failing: bool,
 }
 
-/// What a node gives.
+/// The storage capacity of a node.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CapacityResponse {
-    /// Its id.
+    /// The node id.
     pub id: String,
-    /// Its base URL.
+    /// The node's base URL.
     pub address: String,
-    /// Its owner, in a closed network.
+    /// The name of the node's owner, in a closed network.
     pub owner: Option<String>,
-    /// If that is a guest: the bytes of the guest's blobs, copies counted.
+    /// The bytes that the owner's blobs use, counting all copies. Set only if the owner is a guest (an invited owner).
     pub owner_uses: Option<u64>,
-    /// Its zone.
+    /// The node's zone (failure domain).
     pub zone: Option<String>,
-    /// Whether it is alive or suspect.
+    /// Whether the node's state is `alive` or `suspect`.
     pub live: bool,
-    /// Bytes that it gives; 0 while it is drained.
+    /// The node's storage capacity in bytes, or 0 while it is being drained.
     pub space: u64,
-    /// It has room for at least so many bytes, and for less than three times as many.
+    /// A lower bound on the node's free space, in bytes. The actual free space is less than three times this value.
     pub room: u64,
 }

@@ -1,4 +1,4 @@
-//! Parses human-readable byte sizes, such as `64GiB`.
+//! Parses and formats human-readable byte sizes, such as `64GiB`.
 
 use std::fmt;
 use std::str::FromStr;

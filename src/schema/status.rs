@@ -1,4 +1,4 @@
-//! The JSON of `/status` and `/scrub`.
+//! Response types of `GET /status` and `POST /scrub`.
 
 use std::collections::BTreeMap;
 
@@ -8,192 +8,194 @@ use utoipa::ToSchema;
 /// The status of a node.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct StatusResponse {
-    /// Its identity.
+    /// The node id.
     pub id: String,
-    /// Its base URL.
+    /// The node's base URL.
     pub address: String,
-    /// Its cluster.
+    /// The name of the node's cluster.
     pub cluster: String,
     /// Whether only invited nodes can join the network.
     pub closed: bool,
-    /// Why other nodes do not listen to this one, as the last of them said; null if they do.
+    /// The most recent reason that another node gave for rejecting this node, or null if this node is accepted.
     pub refused: Option<String>,
-    /// The version of this program.
+    /// The node's software version.
     pub version: &'static str,
-    /// Its incarnation number, which grows at each restart and refutation.
+    /// The node's incarnation number. It increases when the node restarts or refutes a report that it has failed.
     pub incarnation: u64,
-    /// Whether this request may write: it has a token that may, or the node needs none.
+    /// Whether the client that sent this request is allowed to write.
     pub may_write: bool,
-    /// Requests whose token crossed a network unencrypted.
+    /// The number of requests whose token was sent over a network without encryption.
     pub plain_tokens: u64,
-    /// Signatures of tokens and shared links that this node had to verify.
+    /// The number of signature checks that this node has performed for tokens and shared links.
     pub signatures_verified: u64,
-    /// Seconds since it started.
+    /// Seconds since the node started.
     pub uptime: u64,
-    /// Records, tombstones included.
+    /// The number of blob records, including those of deleted blobs.
     pub records: u64,
-    /// Live blobs.
+    /// The number of blobs, excluding deleted ones.
     pub blobs: u64,
-    /// Deleted blobs.
+    /// The number of deleted blobs.
     pub tombstones: u64,
-    /// Blobs with concurrent versions, live or deleted.
+    /// The number of blobs with concurrent versions, including deleted blobs.
     pub conflicts: u64,
-    /// Payloads here.
+    /// The number of payloads (blob contents) stored on this node.
     pub payloads: u64,
-    /// Their bytes.
+    /// The total size of the payloads stored on this node, in bytes.
     pub payload_bytes: u64,
-    /// The root of the record set: equal on nodes with the same records.
+    /// A fingerprint of the node's records. Nodes with the same records have the same fingerprint.
     pub root: String,
-    /// Payloads that this node wants but does not have yet.
+    /// The number of payloads that this node still needs to fetch.
     pub wanted: usize,
-    /// Live members that have answered this node, it included.
+    /// The number of live members that have responded to this node, plus the node itself.
     pub live_members: usize,
-    /// The factor by which this node waits longer for others while it is under strain itself: 1 when well, 8 at worst.
+    /// The multiplier for this node's failure detection timeouts, from 1 (healthy) to 8 (overloaded).
     pub local_health: u32,
-    /// Its bootstrap nodes, and whether the last try to register there succeeded; null before the first.
+    /// For each bootstrap node, whether the last attempt to register with it succeeded. The value is null until the
+    /// first attempt has finished.
     pub bootstraps: BTreeMap<String, Option<bool>>,
-    /// Bodies being received.
+    /// The number of uploads in progress.
     pub uploads: usize,
-    /// Whether this node has everything that a majority of the voters of the message history had.
+    /// Whether this node's message log has caught up with a majority of the voting nodes.
     pub synchronised: bool,
-    /// What the node is doing in the message history.
+    /// The node's state in the consensus protocol that orders messages.
     pub transaction: TransactionResponse,
-    /// The voters of the message history.
+    /// The current set of voting nodes, and this node's role.
     pub epoch: EpochResponse,
-    /// The message history on this node.
+    /// Statistics about this node's message history (message log).
     pub history: HistoryResponse,
-    /// Counters since the start.
+    /// Protocol counters since the node started.
     pub counters: BTreeMap<&'static str, u64>,
-    /// Payload bytes from other nodes, counted since the start.
+    /// Counters for payload transfers from other nodes since the node started.
     pub transfers: BTreeMap<&'static str, u64>,
-    /// Copies that do not match their hash.
+    /// Counts of corrupted data found on this node.
     pub damage: Damage,
-    /// The running scrub, or the last one.
+    /// The progress or result of the latest scrub (integrity check).
     pub scrub: ScrubResponse,
-    /// The misbehaviour of peers.
+    /// Protocol violations by peers.
     pub misbehaviour: Vec<Misbehaved>,
-    /// The disk under the data folder; null if the system does not tell.
+    /// Free space on the disk that contains the data folder, or null if the operating system does not report it.
     pub disk: Option<Disk>,
 }
 
-/// What the node is doing in the message history, in the states of the founding table.
+/// The node's state in the consensus protocol that orders messages. A node has four roles, and each role is in the
+/// state `Connected` while it is idle.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TransactionResponse {
-    /// The first state below that is not Connected.
+    /// The overall state: the first of `coordinator`, `participant`, `asker` and `sender` that is not `Connected`.
     pub state: String,
-    /// When the node entered it, in RFC 3339.
+    /// When the node entered the overall state (RFC 3339).
     pub since: String,
-    /// Its state as coordinator.
+    /// The node's state as the coordinator (Paxos proposer).
     pub coordinator: String,
-    /// Its state as participant.
+    /// The node's state as a participant (Paxos acceptor).
     pub participant: String,
-    /// Its state when it asks for an update.
+    /// The node's state in catching up from other nodes.
     pub asker: String,
-    /// Its state when it sends updates.
+    /// The node's state in helping other nodes catch up.
     pub sender: String,
-    /// How often each signal came since the start.
+    /// How often each protocol event has occurred since the node started.
     pub signals: BTreeMap<String, u64>,
 }
 
-/// An epoch of the message history.
+/// An epoch: one configuration of the nodes that vote on the order of messages.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct EpochResponse {
-    /// Its number; 0 without a history.
+    /// The epoch number, or 0 if the node has no message history.
     pub number: u64,
-    /// The history; null without one.
+    /// The id of the message history, or null if the node has none.
     pub history: Option<String>,
-    /// The voters.
+    /// The ids of the voting nodes.
     pub voters: Vec<String>,
-    /// The node whose ballot this node follows.
+    /// The id of the node that this node regards as the coordinator (Paxos leader).
     pub coordinator: Option<String>,
-    /// voter, learner or none.
+    /// This node's role: `voter`, `learner` (receives messages but does not vote) or `none`.
     pub role: &'static str,
 }
 
-/// The message history on a node.
+/// Statistics about a node's message history (message log).
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HistoryResponse {
-    /// Messages delivered here.
+    /// The number of messages that this node has delivered.
     pub messages: u64,
-    /// Bytes of their bodies.
+    /// The total body size of the delivered messages, in bytes.
     pub bytes: u64,
-    /// Of them, ordered ones.
+    /// The number of delivered messages on the `ordered` channel.
     pub ordered: u64,
-    /// The last slot decided here.
+    /// The last consensus log position that this node knows to be decided.
     pub slot: u64,
-    /// Messages that are known here but not delivered.
+    /// The number of messages that this node has received but not yet delivered.
     pub pending: usize,
-    /// Other histories whose nodes this node met in the last two minutes.
+    /// The ids of other message histories, used by nodes that were in contact with this node in the last two minutes.
     pub apart: Vec<String>,
-    /// Histories that this node left.
+    /// The ids of the message histories that this node has left and archived.
     pub set_aside: Vec<String>,
-    /// Live members with other messages in a slot than this node; at most 16. Empty unless a node lies or a voter's
-    /// disk has forgotten a vote.
+    /// Up to 16 live members whose message log conflicts with this node's log. This is empty unless a node is malicious
+    /// or a voter has lost data from its disk.
     pub forks: Vec<ForkResponse>,
 }
 
 /// A member whose order of messages differs from this node's.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ForkResponse {
-    /// Its node id.
+    /// The member's node id.
     pub node: String,
-    /// The first slot that differs, once the two nodes have found it.
+    /// The first log position at which the two logs differ, or null until it has been found.
     pub slot: Option<u64>,
-    /// The round of the ballot in which this node voted on that slot, if it did.
+    /// The round number of the Paxos ballot in which this node voted on that position, or null if it did not vote.
     pub ballot: Option<u64>,
-    /// The coordinator of that ballot.
+    /// The id of the node that led that ballot.
     pub coordinator: Option<String>,
 }
 
-/// The disk under the data folder.
+/// Free space on the disk that contains the data folder.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Disk {
-    /// Bytes free, the reserve included.
+    /// The free space in bytes, including the reserve.
     pub free: u64,
-    /// Bytes of them that uploads leave free.
+    /// The reserved space in bytes, which uploads may not use.
     pub reserve: u64,
 }
 
-/// Copies of payloads that did not match their hash. They count as missing and are fetched again.
+/// Counts of corrupted data. A payload that does not match its hash is treated as missing and is fetched again.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Damage {
-    /// Payloads that are missing because of damage: no other node has sent them yet.
+    /// The number of damaged payloads that have not been replaced yet.
     pub missing: u64,
-    /// Copies found damaged since the start.
+    /// The number of damaged payloads found since the node started.
     pub found: u64,
-    /// Payloads replaced by a good copy since the start.
+    /// The number of damaged payloads replaced with an intact copy since the node started.
     pub replaced: u64,
-    /// Records whose row was damaged at the start; other nodes send them again.
+    /// The number of damaged blob records found at startup. They are restored from other nodes.
     pub records: u64,
 }
 
-/// How often a peer misbehaved in one way.
+/// The number of protocol violations of one kind by one peer.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Misbehaved {
-    /// The node id of the peer, or its IP address if it sent no valid message of this cluster; null for all peers
-    /// beyond the limit.
+    /// The peer's node id, or its IP address if it could not be identified as a member. Only a limited number of peers
+    /// are tracked individually; null stands for all the others.
     pub sender: Option<String>,
-    /// The kind of misbehaviour.
+    /// The kind of violation.
     pub kind: &'static str,
-    /// How often.
+    /// The number of violations.
     pub count: u64,
 }
 
-/// The progress of the running scrub, or the result of the last one.
+/// The progress of the running scrub (integrity check), or the result of the last one.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ScrubResponse {
-    /// Whether one is running.
+    /// Whether a scrub is running.
     pub running: bool,
-    /// Payloads checked.
+    /// The number of payloads checked.
     pub payloads: u64,
-    /// Bytes checked.
+    /// The number of bytes checked.
     pub bytes: u64,
-    /// Payloads found damaged.
+    /// The number of damaged payloads found.
     pub bad: u64,
-    /// Rows of records found damaged; the next start of the node repairs them.
+    /// The number of damaged blob records found. They are repaired when the node restarts.
     pub records_bad: u64,
-    /// When it began; before the first one, when the data folder was made.
+    /// When the scrub started. If no scrub has run yet, this is when the data folder was created.
     pub begun: String,
-    /// When the last one ended.
+    /// When the last scrub finished.
     pub finished: Option<String>,
 }

@@ -1,30 +1,30 @@
-//! The JSON of tokens, key pairs and shared links.
+//! Response types of the API for tokens, S3 key pairs and shared links.
 
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// A token or a key pair.
+/// A token or an S3 key pair.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TokenResponse {
-    /// Its id. For a key pair, this is the access key.
+    /// The token's id. For a key pair, this is the access key.
     pub id: String,
-    /// Its name; may be empty.
+    /// The token's label, which may be empty.
     pub name: String,
-    /// token or s3.
+    /// `token`, or `s3` for a key pair.
     pub kind: &'static str,
-    /// Its rights, separated by commas.
+    /// The token's rights, separated by commas.
     pub may: String,
-    /// When it expires.
+    /// When the token expires.
     pub until: String,
-    /// How many bytes it may upload in all; null for any number.
+    /// The token's total upload quota in bytes, or null if it is unlimited.
     pub bytes: Option<u64>,
-    /// How many of them it has used; null without a limit.
+    /// The bytes of the quota that have been used, or null if there is no quota.
     pub used: Option<u64>,
-    /// The node that issued it.
+    /// The id of the node that issued the token.
     pub issuer: String,
-    /// valid, expired, revoked, or ended (by an expulsion).
+    /// `valid`, `expired`, `revoked`, or `ended` (invalidated because a node was expelled).
     pub state: &'static str,
-    /// The token, or the secret of the key pair. Only the answer that issues it has this.
+    /// The token itself, or the key pair's secret key. It is returned only once, when it is issued.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
 }
@@ -32,24 +32,25 @@ pub struct TokenResponse {
 /// The tokens of this node's owner.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TokensResponse {
-    /// Sorted by expiry time.
+    /// The tokens, sorted by expiry time.
     pub tokens: Vec<TokenResponse>,
 }
 
 /// A shared link.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ShareResponse {
-    /// The link at this node. Its path and query work at every node of the same owner.
+    /// The link's URL on this node. The same path and query work on every node of the same owner.
     pub url: String,
-    /// When it expires.
+    /// When the link expires.
     pub until: String,
-    /// Whether this node is private. If not, the link without its query opens the blob for ever.
+    /// Whether the blob is private on this node. If false, the URL also works without its query, even after the link
+    /// expires.
     pub private: bool,
 }
 
 /// The location of the admin token.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AdminTokenResponse {
-    /// The absolute path of the file that holds it.
+    /// The absolute path of the admin token file.
     pub file: String,
 }
