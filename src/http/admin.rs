@@ -1,4 +1,4 @@
-//! The routes for operators: status, metrics and events; members, invitations and tokens; placement and the scrub.
+//! HTTP routes for operators: monitoring, membership, access tokens, replica placement and integrity checks.
 
 pub(crate) mod admin_token;
 pub(crate) mod events;

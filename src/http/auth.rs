@@ -1,12 +1,12 @@
-//! Connects the HTTP routes to [`gossip_cdn_service::auth`]: parses the credential and the resource of a request, and
-//! asks the service whether to allow it.
+//! Authentication and authorization of HTTP requests. This module extracts the credential and the requested resource,
+//! and [`gossip_cdn_service::auth`] decides whether to allow the request.
 //!
-//! 1. [`admit`] runs before every route. It authenticates the client, and authorizes every read, except on the routes
-//!    listed in [`OPEN`]. So a new route for reading is protected by default.
-//! 2. A route that changes something takes [`MayWrite`], [`MayDelete`] or [`MayAdmin`] as its first argument. These
-//!    extractors check the right, so the request is authorized before any of its body is read.
-//! 3. [`admit`] passes no permissions on to the route, only the client's identity (the principal) and the parsed path.
-//!    Each right is decided by [`Service::authorize`].
+//! 1. [`admit`] runs before every route. It authenticates the client and authorizes every read, except on the public
+//!    routes in [`OPEN`]. A new read route is therefore protected by default.
+//! 2. A route that modifies data takes [`MayWrite`], [`MayDelete`] or [`MayAdmin`] as its first argument. These
+//!    extractors check the client's rights before the request body is read.
+//! 3. Routes receive the client's identity (the principal) and the parsed path, but no precomputed permissions. Every
+//!    access check calls [`Service::authorize`].
 //! 4. Other nodes of the network may read `/status` without a token. They authenticate with their node key.
 
 mod exposure;
@@ -60,7 +60,7 @@ impl<const RIGHT: u8> FromRequest for May<RIGHT> {
 
 /// The service of the worker that handles a request.
 pub(crate) fn service_of(request: &HttpRequest) -> Result<&Data<Service>, Error> {
-    request.app_data().ok_or_else(|| Error::internal("the application has no service"))
+    request.app_data().ok_or_else(|| Error::internal("the service is not registered with the application"))
 }
 
 /// The sender of a request that has passed [`admit`].

@@ -1,4 +1,4 @@
-//! The routes of blobs: upload, download, delete, and the lists of blobs, versions and holders.
+//! HTTP routes that upload, download, delete and list blobs.
 
 pub(crate) mod delete;
 pub(crate) mod download;

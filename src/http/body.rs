@@ -1,4 +1,5 @@
-//! Errors of request bodies and forms that end early or cannot be read.
+//! Handles request bodies and multipart forms that are truncated, stalled or malformed, by converting each failure to a
+//! service error.
 
 use std::io;
 
@@ -35,7 +36,7 @@ pub(crate) fn bad_form(error: MultipartError, client_timeout: ClientTimeout) -> 
     if let MultipartError::Payload(error) = error {
         cut(error, client_timeout)
     } else if matches!(error, MultipartError::Incomplete) {
-        Error::BodyCut("the form has no end".to_owned())
+        Error::BodyCut("the form has no closing boundary".to_owned())
     } else {
         Error::Invalid("bad-form", format!("The form cannot be read: {error}."))
     }

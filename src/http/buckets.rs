@@ -1,4 +1,4 @@
-//! The JSON routes for buckets: list, create and remove buckets, list their keys, and make them public.
+//! The JSON API for buckets: it lists, creates and removes buckets, lists their keys, and makes them public or private.
 
 pub(crate) mod keys;
 pub(crate) mod objects;
@@ -29,13 +29,14 @@ const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(crate) struct NamesQuery {
-    /// Only names that begin with this.
+    /// Lists only names that start with this prefix.
     prefix: String,
-    /// For keys: those that have this text after the prefix are listed as one folder. Usually a slash.
+    /// Groups keys into folders: keys that contain the delimiter after the prefix are listed as one entry per folder.
+    /// Usually `/`. Ignored when listing buckets.
     delimiter: String,
-    /// The `next` of the page before.
+    /// The pagination cursor: the value of `next` in the previous page.
     after: String,
-    /// Entries, 1 to 1000; 100 by default.
+    /// The page size, from 1 to 1000. The default is 100.
     limit: Option<usize>,
 }
 
@@ -43,7 +44,7 @@ pub(crate) struct NamesQuery {
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct BucketChange {
-    /// Whether everybody may read and list it.
+    /// Whether anybody may read and list the bucket without a token.
     public: bool,
 }
 
@@ -65,7 +66,7 @@ pub(crate) async fn list_buckets(
 /// Lists the keys of a bucket.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NamesQuery),
     responses((status = 200, description = "A page of keys", body = KeysResponse),
-        (status = 404, description = "Unknown", content_type = "application/problem+json")))]
+        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
 #[get("/-/buckets/{bucket}")]
 pub(crate) async fn list_keys(
     request: HttpRequest,
@@ -86,7 +87,7 @@ pub(crate) async fn list_keys(
 
 /// Creates a private bucket.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
-    responses((status = 201, description = "Made", body = BucketResponse),
+    responses((status = 201, description = "The bucket was created", body = BucketResponse),
         (status = 200, description = "The bucket already exists and is unchanged", body = BucketResponse)))]
 #[put("/-/buckets/{bucket}")]
 pub(crate) async fn make_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -96,10 +97,11 @@ pub(crate) async fn make_bucket(request: HttpRequest, name: Path<String>, servic
 
 /// Makes a bucket public or private.
 ///
-/// This needs the read right as well as the write right, because the client could read the bucket afterwards.
+/// This requires both the read and the write right. Otherwise a write-only client could read a bucket by making it
+/// public.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
-    responses((status = 200, description = "Changed", body = BucketResponse),
-        (status = 404, description = "Unknown", content_type = "application/problem+json")))]
+    responses((status = 200, description = "The setting was saved", body = BucketResponse),
+        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
 #[patch("/-/buckets/{bucket}")]
 pub(crate) async fn change_bucket(
     request: HttpRequest,
@@ -114,9 +116,9 @@ pub(crate) async fn change_bucket(
 
 /// Removes an empty bucket.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
-    responses((status = 204, description = "Removed"),
-        (status = 404, description = "Unknown", content_type = "application/problem+json"),
-        (status = 409, description = "It has objects", content_type = "application/problem+json")))]
+    responses((status = 204, description = "The bucket was removed"),
+        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
+        (status = 409, description = "The bucket is not empty", content_type = "application/problem+json")))]
 #[delete("/-/buckets/{bucket}")]
 pub(crate) async fn remove_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     service.buckets.remove(authorized(&request, &service, Right::Delete, &name)?).await?;

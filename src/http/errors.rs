@@ -1,4 +1,4 @@
-//! Maps the errors of the service to HTTP statuses and problem details (RFC 9457).
+//! Converts service errors to HTTP status codes and Problem Details responses (RFC 9457).
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
@@ -85,7 +85,7 @@ pub(crate) fn of_removal(error: ForgetError, id: NodeId) -> Error {
             "live-member",
             format!("The member {id} may still be alive; stop it, wait until /members shows it as dead or left, and then forget it."),
         ),
-        ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time: ask the founder."),
+        ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time. Ask the founder instead."),
         ForgetError::Store(error) => Error::Store(error),
     }
 }
@@ -107,12 +107,12 @@ pub(crate) fn of_adoption(error: AdoptError, id: uuid::Uuid) -> Error {
     match error {
         AdoptError::Unknown | AdoptError::Current => Error::NotFound(
             "unknown-history",
-            format!("This node does not know any member of the history {id}. The field `apart` in /status lists the other histories."),
+            format!("No known node uses the message history {id}. See `history.apart` in /status for the available histories."),
         ),
         AdoptError::Left => Error::Conflict(
             "left-history",
             format!(
-                "This node left the history {id} and cannot join it again; instead, have the nodes of that history adopt this \
+                "This node cannot rejoin the message history {id} after leaving it. Instead, switch the nodes that use it to this \
                 node's history."
             ),
         ),

@@ -1,6 +1,6 @@
 //! The native HTTP API of a node, for browsers, curl and the command line.
 //!
-//! 1. The rules that are common to all APIs are in [`gossip_cdn_service`]. This crate translates HTTP requests into
+//! 1. The logic shared with the S3 API is in [`gossip_cdn_service`]. This crate translates HTTP requests into
 //!    calls of that service, and the results into responses.
 //! 2. Only `errors` maps errors to statuses, and only `auth` reads credentials.
 //! 3. `/openapi.json` is generated from the registered routes ([`configure`]), so the two always match.
@@ -8,7 +8,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `blobs` | uploads, downloads, deletes and lists of blobs |
-//! | `buckets` | the same for keys, and the settings of buckets |
+//! | `buckets` | objects in buckets, and bucket settings |
 //! | `site` | buckets as static web sites, with folder listings and zip archives |
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the web UI |
@@ -79,12 +79,12 @@ impl State {
     }
 
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {
-        request.app_data().ok_or_else(|| Error::internal("the application has no state"))
+        request.app_data().ok_or_else(|| Error::internal("the HTTP API state is not registered with the application"))
     }
 }
 
 /// Shown to a client that asks for a path or a method that does not exist.
-const HINT: &str = "Uploads go to PUT /NAME, PUT /BUCKET/KEY or POST /blobs; /openapi.json describes every path.";
+const HINT: &str = "To upload, use PUT /NAME, PUT /BUCKET/KEY or POST /blobs. See /openapi.json for all paths.";
 
 /// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], the
 /// [`State`] and [`endpoints::Ready`] to its data, and [`problem::not_found`] as its default service.
@@ -203,7 +203,7 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
         {
             let millis = u32::try_from(idle.as_millis()).unwrap_or(u32::MAX);
             if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(connection.tcp(), millis) {
-                tracing::debug!(%error, "cannot set a timeout for readers");
+                tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT on a client connection");
             }
         }
     }

@@ -1,7 +1,7 @@
-//! The base URL of the links that a client gets.
+//! Determines the base URL (scheme, host and port) for the links in a response.
 //!
-//! If a proxy reports which address the client used (`Forwarded`, `X-Forwarded-Proto`, `X-Forwarded-Host`), links use
-//! that address. Only the client that sent these headers gets such links.
+//! Behind a reverse proxy, links use the address in the `Forwarded`, `X-Forwarded-Proto` or `X-Forwarded-Host` header.
+//! These headers affect only the response to the request that carries them.
 
 use actix_web::HttpRequest;
 use actix_web::http::header;

@@ -1,5 +1,4 @@
-//! The routes of the message history (the replicated message log): send a message, and list delivered or pending
-//! messages.
+//! Routes that send and list messages in the message history, which is the network's replicated log.
 //!
 //! Lists are paginated with a cursor, `<index>.<node id>`, which is a position in this node's delivery order. Nodes may
 //! deliver causal messages in different orders, so a cursor is not valid at other nodes.
@@ -50,12 +49,18 @@ const MAX_TIMEOUT: f64 = 300.0;
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Manner {
-    /// `causal` (default): after everything that this node had delivered, and after its earlier causal messages.
-    /// `ordered`: with the same number on every node. A causal message that follows the 201 comes after it everywhere.
+    /// The ordering guarantee: `causal` (the default) or `ordered`.
+    ///
+    /// Every node delivers a `causal` message after all messages that this node had already delivered, and after this
+    /// node's earlier causal messages.
+    ///
+    /// An `ordered` message gets the same sequence number on every node. A causal message that is sent after the 201
+    /// response is delivered after the ordered message on every node.
     channel: Option<String>,
-    /// `delivered`: answer when the message is delivered here. This is the default of an ordered message.
+    /// Set to `delivered` to delay the response until this node has delivered the message. Ordered messages wait by
+    /// default.
     wait: Option<String>,
-    /// Most seconds to wait for the delivery; 10 by default, 0 not to wait.
+    /// The maximum time to wait for delivery, in seconds. The default is 10, and 0 disables waiting.
     timeout: Option<f64>,
 }
 
@@ -63,11 +68,11 @@ pub(crate) struct Manner {
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct HistoryParams {
-    /// The cursor of the page before, or of a message.
+    /// Lists the messages after this cursor. Use `next` from the previous page, or a message's `cursor`.
     after: Option<String>,
-    /// Messages, 1 to 1000; 100 by default.
+    /// The page size, from 1 to 1000. The default is 100.
     limit: Option<usize>,
-    /// `pending`: messages that are known here but not delivered.
+    /// Set to `pending` to list the messages that this node has received but not yet delivered.
     status: Option<String>,
 }
 
@@ -113,7 +118,7 @@ fn cursor(index: u64, me: NodeId) -> String {
 
 /// The index in a cursor of this node.
 pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
-    let bad = || Error::Invalid("bad-cursor", "This is not a cursor of a message history.".to_owned());
+    let bad = || Error::Invalid("bad-cursor", "The cursor is invalid. Use a cursor returned by /messages.".to_owned());
     let (index, node) = cursor.split_once('.').ok_or_else(bad)?;
     let (index, node) = (index.parse().map_err(|_| bad())?, node.parse::<NodeId>().map_err(|_| bad())?);
     if node == me {
@@ -131,9 +136,9 @@ pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
 /// Sends a message.
 #[utoipa::path(tag = "messages", params(Manner), request_body(content = String, content_type = "*/*", description = "The message, up to 64 KiB"),
     responses((status = 201, description = "Delivered on this node; an ordered message has its final position and is visible to reads", body = AcceptedMessage),
-        (status = 202, description = "Durable on this node, but not delivered yet", body = AcceptedMessage),
-        (status = 400, description = "Unknown channel, or a text that is not UTF-8", content_type = "application/problem+json"),
-        (status = 413, description = "Larger than 64 KiB", content_type = "application/problem+json"),
+        (status = 202, description = "Stored durably on this node, but not delivered yet", body = AcceptedMessage),
+        (status = 400, description = "The channel is unknown, or a text message is not valid UTF-8", content_type = "application/problem+json"),
+        (status = 413, description = "The message is larger than 64 KiB", content_type = "application/problem+json"),
         (status = 503, description = "Too many messages are waiting for delivery", content_type = "application/problem+json")))]
 #[post("/messages")]
 pub(crate) async fn say(
@@ -157,7 +162,7 @@ pub(crate) async fn say(
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
     if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
-        return Err(Error::Invalid("not-text", format!("The body is not UTF-8, but {media_type} is text.")).into());
+        return Err(Error::Invalid("not-text", format!("The body is not valid UTF-8, which the media type {media_type} requires.")).into());
     }
     if !service.store.has_room(0) {
         return Err(Error::DiskFull.into());
@@ -180,12 +185,12 @@ fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
     let channel = match manner.channel.as_deref() {
         None | Some("causal") => Channel::Causal,
         Some("ordered") => Channel::Ordered,
-        Some(_) => return bad("channel must be causal or ordered."),
+        Some(_) => return bad("`channel` must be `causal` or `ordered`."),
     };
     let timeout = match manner.timeout {
         None => TIMEOUT,
         Some(seconds) if (0.0..=MAX_TIMEOUT).contains(&seconds) => Duration::from_secs_f64(seconds),
-        Some(_) => return bad("timeout must be a number of seconds from 0 to 300."),
+        Some(_) => return bad("`timeout` must be a number of seconds from 0 to 300."),
     };
     let waits = match manner.wait.as_deref() {
         None => channel == Channel::Ordered,
@@ -212,21 +217,21 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
     Ok(body)
 }
 
-/// Reads the history, in the order in which this node delivered it.
-#[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page", body = HistoryPage),
+/// Lists messages in the order in which this node delivered them.
+#[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page of messages", body = HistoryPage),
     (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/messages")]
 pub(crate) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let told = service.driver.status().await?;
     let limit = match wish.limit.unwrap_or(LIMIT) {
-        0 => return Err(Error::Invalid("bad-query", "limit must be at least 1.".to_owned()).into()),
+        0 => return Err(Error::Invalid("bad-query", "`limit` must be at least 1.".to_owned()).into()),
         limit => limit.min(MAX_LIMIT),
     };
     let history = service.driver.history().await?;
     let (messages, next) = match wish.status.as_deref() {
         None | Some("delivered") => delivered(history.as_ref(), wish.after.as_deref(), limit, told.id)?,
         Some("pending") => pending(&service, wish.after.as_deref(), limit, told.id).await?,
-        Some(_) => return Err(Error::Invalid("bad-query", "status must be pending or delivered.".to_owned()).into()),
+        Some(_) => return Err(Error::Invalid("bad-query", "`status` must be `pending` or `delivered`.".to_owned()).into()),
     };
     let page = HistoryPage { messages, next, synchronised: told.history.synchronised };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(page))
@@ -255,9 +260,9 @@ async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeI
 }
 
 /// Shows one message.
-#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The message's name")), responses(
+#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The message id")), responses(
     (status = 200, description = "The message", body = MessageResponse),
-    (status = 400, description = "Not a message's name", content_type = "application/problem+json"),
+    (status = 400, description = "The id is not a valid message id", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
 #[get("/messages/{id}")]
 pub(crate) async fn one(id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -275,17 +280,17 @@ pub(crate) async fn one(id: Path<String>, service: Data<Service>) -> Result<Http
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(describe(message, place, me)))
 }
 
-/// Leaves this node's history for another one that it met.
+/// Switches this node to another message history (message log) that it has discovered in the network.
 ///
-/// The old history is set aside. Messages that were not delivered in it are sent again in the new one.
-#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `apart` in /status")), responses(
+/// The old history is archived. Messages that were still undelivered are sent again in the new history.
+#[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `history.apart` in /status")), responses(
     (status = 204, description = "The node has joined the history and saved the change"),
-    (status = 400, description = "Not the id of a history", content_type = "application/problem+json"),
-    (status = 404, description = "This node does not know any member of that history", content_type = "application/problem+json"),
-    (status = 409, description = "The node left that history before", content_type = "application/problem+json")))]
+    (status = 400, description = "The id is not a valid GUID", content_type = "application/problem+json"),
+    (status = 404, description = "No known node uses that history", content_type = "application/problem+json"),
+    (status = 409, description = "This node has previously left that history and cannot rejoin it", content_type = "application/problem+json")))]
 #[put("/messages/history/{id}")]
 pub(crate) async fn adopt(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let bad = |_| Error::Invalid("bad-name", "The id of a history is a GUID, as /status shows it.".to_owned());
+    let bad = |_| Error::Invalid("bad-name", "The history id must be a GUID. See `history.apart` in /status.".to_owned());
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     match service.driver.adopt_history(id).await {
         Ok(_) | Err(AdoptError::Current) => Ok(HttpResponse::NoContent().finish()),

@@ -45,7 +45,7 @@ const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node belong
 
 const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 
-/// Shows the node's page.
+/// Returns the node's web UI.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
 pub(crate) async fn page(may_read: Option<MayRead>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -93,8 +93,8 @@ fn head(status: &Status, live: u64) -> String {
     let figure = |name: &str, value: &dyn Display| format!("<div><dt>{name}</dt><dd>{value}</dd></div>");
     let figures = [
         figure("Blobs", &live),
-        figure("Payloads here", &Size(*payload_bytes)),
-        figure("On their way here", wanted),
+        figure("Data on this node", &Size(*payload_bytes)),
+        figure("Waiting to be fetched", wanted),
         figure("Live members", live_members),
     ];
     format!(
@@ -116,7 +116,7 @@ fn form(service: &Service, origin: &str) -> String {
     } else {
         // A plain form cannot send a header, and the token must not be in a cookie.
         format!(
-            "<p class=\"soft\">Writing here needs the node's token. From a terminal: \
+            "<p class=\"soft\">Uploading to this node requires a token. From a terminal: \
              <code>curl -H \"Authorization: Bearer $TOKEN\" -T FILE {origin}/</code></p>"
         )
     };

@@ -30,9 +30,9 @@ use crate::buckets::keys::KeyPath;
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct FolderQuery {
-    /// For a folder: get all files in it and below it as one archive.
+    /// Downloads a folder, including its subfolders, as a zip archive.
     zip: Option<String>,
-    /// For the list of a folder: continue after this key.
+    /// The pagination cursor of a folder listing: the page starts after this key.
     after: Option<String>,
 }
 

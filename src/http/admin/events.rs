@@ -1,4 +1,5 @@
-//! Streams the changes at this node as server-sent events. They are hints for live views, not a complete log.
+//! `GET /events`, which streams this node's changes as server-sent events. The stream is meant for live views and is
+//! not a complete log.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -11,10 +12,10 @@ use crate::State;
 use crate::auth::Watched;
 use crate::errors::HttpError;
 
-/// Sends the changes from now on.
+/// Streams this node's changes as server-sent events, starting now.
 #[utoipa::path(tag = "node", responses((status = 200, body = EventData, content_type = "text/event-stream",
     description = "Server-sent events of the types `record`, `holder`, `member` and `exchange`, with JSON data. A `holder` event \
-        may come before the `record` event of its blob. A client that falls 4096 events behind or reads nothing for ten seconds \
+        may arrive before the `record` event of its blob. A client that falls 4096 events behind or reads nothing for ten seconds \
         receives a `dropped` event with the reason, and the stream ends.")))]
 #[get("/events")]
 pub(crate) async fn events(request: HttpRequest, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {

@@ -1,4 +1,7 @@
-//! Invites nodes and guests to a closed network, and expels them. This requires a node that holds its owner's key.
+//! Routes that control who belongs to a closed network: they create invitations, expel nodes and guests (invited
+//! owners), and back up the owner's key.
+//!
+//! These routes work only on a node that has its owner's key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,13 +31,14 @@ const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct InvitationQuery {
-    /// How many nodes may join with it; 1 by default.
+    /// The number of nodes that may join with the invitation. The default is 1.
     nodes: Option<u32>,
-    /// For how many seconds it can be used; a day by default.
+    /// How long the invitation is valid, in seconds. The default is one day.
     seconds: Option<u64>,
-    /// Invites another owner under this name. Its first node joins with the invitation, and invites the others.
+    /// Invites a guest (another party that runs its own nodes) under this name. The guest's first node joins with the
+    /// invitation, and can then invite more nodes.
     owner: Option<String>,
-    /// Whether that owner's nodes may vote on messages; false by default.
+    /// Whether the guest's nodes may vote in consensus on the message log. The default is false.
     #[serde(default)]
     vote: bool,
 }
@@ -66,7 +70,7 @@ pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, servic
         None if !query.vote => key.invite(seed, until, nodes, entrances),
         Some(name) if nodes == 1 => {
             let invited = key.invite_guest(seed, until, new_guest(name, query.vote, &members)?, entrances);
-            invited.ok_or(Error::OtherOwner("Only the founder can invite other owners."))?
+            invited.ok_or(Error::OtherOwner("Only the founder (the network's creator) can invite other owners."))?
         }
         None | Some(_) => {
             return Err(Error::Invalid(
@@ -80,11 +84,11 @@ pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, servic
     Ok(HttpResponse::Created().insert_header(("Cache-Control", "no-store")).json(shown))
 }
 
-/// Expels a member from this closed network permanently.
+/// Permanently expels a node from this closed network.
 ///
-/// No other node listens to it any more. It keeps the copies that it has.
+/// The other nodes reject its requests from then on. The data that it already stores is not erased.
 #[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
-    (status = 204, description = "Expelled now or earlier"),
+    (status = 204, description = "The node was expelled, or had already been expelled"),
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or was asked to expel itself", content_type = "application/problem+json")))]
 #[post("/members/{id}/expel")]
@@ -96,13 +100,13 @@ pub(crate) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Servic
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Expels a guest with all its nodes permanently.
+/// Permanently expels a guest (an invited owner) and all of its nodes.
 ///
-/// Its blobs stay, and the founder's nodes can delete them from now on.
+/// The guest's blobs are not deleted, but the founder's nodes are then allowed to delete them.
 #[utoipa::path(tag = "node", params(("name" = String, Path, description = "The guest's name")), responses(
-    (status = 204, description = "Expelled now or earlier"),
+    (status = 204, description = "The guest was expelled, or had already been expelled"),
     (status = 400, description = "This node does not know any guest with that name", content_type = "application/problem+json"),
-    (status = 403, description = "This node does not belong to the founder", content_type = "application/problem+json"),
+    (status = 403, description = "This node does not belong to the founder (the network's creator)", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/owners/{name}/expel")]
 pub(crate) async fn expel_owner(_may: MayAdmin, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -122,7 +126,7 @@ pub(crate) async fn expel_owner(_may: MayAdmin, name: Path<String>, service: Dat
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Shows the key of this node's owner, to be kept in a safe place.
+/// Exports the secret key of this node's owner as a backup. Store it in a safe place.
 #[utoipa::path(tag = "node", responses(
     (status = 200, description = "The key", body = KeyBackup),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
@@ -146,7 +150,7 @@ fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, HttpE
         ));
     }
     if members.iter().any(|member| is_of(member, name) && !member.is_expelled()) {
-        return bad(format!("{name} is in the network already. To add nodes, that guest must create an invitation on its own first node."));
+        return bad(format!("The guest {name} already exists. To add nodes, the guest must create an invitation on its first node."));
     }
     loop {
         let [a, b, c, d, ..]: [u8; 32] = clock::entropy().map_err(Error::internal)?;
@@ -162,8 +166,8 @@ fn is_of(member: &Member, guest: &str) -> bool {
 }
 
 fn owner_key(service: &Service) -> Result<OwnerKey, Error> {
-    let why = "Only a node that holds its owner's key can do that: the one that was started with --closed, a guest's first node, or one \
-               that joined with the output of `gossip-cdn key backup`. An open network needs no invitations.";
+    let why = "This node does not have its owner's key. Use the node that was started with --closed, a guest's first node, or a node \
+               that joined with the output of `gossip-cdn key backup`. Open networks do not use invitations.";
     service
         .store
         .identity()

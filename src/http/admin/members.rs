@@ -1,4 +1,4 @@
-//! The members that this node knows: listing them, introducing one, and forgetting one that will not come back.
+//! Membership routes: list the known nodes, connect to a new node, or remove a node that is gone for good.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::errors::{
     HttpError, {self},
 };
 
-/// Lists the members this node knows, itself included.
+/// Lists the members that this node knows, including itself.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
 #[get("/members")]
 pub(crate) async fn members(service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -31,18 +31,18 @@ pub(crate) async fn members(service: Data<Service>) -> Result<HttpResponse, Http
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(Members { members }))
 }
 
-/// Introduces this node to another one.
+/// Connects this node to another node, given its address.
 #[utoipa::path(tag = "node", request_body = Introduction, responses(
-    (status = 200, description = "The node answered and is a member", body = MemberResponse),
-    (status = 202, description = "The node has not responded yet; this node will retry"),
-    (status = 400, description = "Not a base URL, or the server there is not a node", content_type = "application/problem+json"),
-    (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json")))]
+    (status = 200, description = "The other node responded and is now a member", body = MemberResponse),
+    (status = 202, description = "The other node has not responded yet; this node will retry"),
+    (status = 400, description = "The address is not a base URL, or the server at that address is not a Gossip CDN node", content_type = "application/problem+json"),
+    (status = 409, description = "The other node refused the connection, for example because it belongs to another cluster", content_type = "application/problem+json")))]
 #[post("/members")]
 pub(crate) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let given = introduction.into_inner().address;
     let address = given.strip_suffix('/').unwrap_or(&given).to_owned();
     if !is_base_url(&address) {
-        let detail = "address must be a base URL: http:// or https://, host and port, such as http://127.0.0.1:7702.";
+        let detail = "`address` must be a base URL with a scheme, host and port, such as http://127.0.0.1:7702.";
         return Err(Error::Invalid("bad-address", detail.to_owned()).into());
     }
     match service.driver.introduce(address.clone()).await? {
@@ -53,7 +53,7 @@ pub(crate) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, 
         Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => {
             Ok(HttpResponse::Accepted().insert_header((header::RETRY_AFTER, "5")).json(serde_json::json!({ "address": address })))
         }
-        Err(CallError::Refused(why)) => Err(Error::Conflict("other-cluster", format!("The node cannot be introduced: {why}.")).into()),
+        Err(CallError::Refused(why)) => Err(Error::Conflict("other-cluster", format!("Cannot connect to the other node: {why}.")).into()),
         Err(CallError::Malformed(why)) => {
             let problem = errors::problem(&Error::Invalid("no-node", format!("The server at {address} is not a Gossip CDN node.")));
             Err(HttpError(problem.private(why)))
@@ -61,14 +61,14 @@ pub(crate) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, 
     }
 }
 
-/// Forgets a member that is dead or has left.
+/// Removes a member that is dead or has left from the membership list.
 ///
-/// No node contacts it any more, until it comes back by itself.
+/// The other nodes stop contacting the removed member. It can still rejoin by contacting them.
 #[utoipa::path(tag = "node", params(("id" = String, Path, description = "The member's node id")), responses(
-    (status = 204, description = "The member was removed, now or earlier"),
-    (status = 400, description = "Not a node id", content_type = "application/problem+json"),
+    (status = 204, description = "The member was removed, or had already been removed"),
+    (status = 400, description = "The id is not a valid node id", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
-    (status = 409, description = "The member is alive or suspect, or is this node", content_type = "application/problem+json")))]
+    (status = 409, description = "The member may still be running (its state is `alive` or `suspect`), or is this node itself", content_type = "application/problem+json")))]
 #[delete("/members/{id}")]
 pub(crate) async fn forget(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let id = id.parse::<NodeId>()?;

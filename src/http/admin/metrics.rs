@@ -1,6 +1,7 @@
-//! Prometheus metrics.
+//! `GET /metrics`, which exports Prometheus metrics.
 //!
-//! Requests are counted as they happen. The values of the core and the store are read at each scrape.
+//! Client traffic is counted as it happens. All other values are read from the protocol core and the store at each
+//! scrape.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -22,7 +23,7 @@ use crate::State;
 use crate::admin::status;
 use crate::errors::HttpError;
 
-/// Shows metrics in the text format of Prometheus, or of OpenMetrics if the client asks for it.
+/// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client requests it.
 #[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
 #[get("/metrics")]
 pub(crate) async fn metrics(request: HttpRequest, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
@@ -40,45 +41,45 @@ pub(crate) async fn metrics(request: HttpRequest, service: Data<Service>, state:
 fn clients(registry: &mut Registry, service: &Service, state: &State) {
     let Counts { uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes } = &*service.blobs.counts;
     registry.register("uploads", "Uploads by clients", uploads.clone());
-    registry.register_with_unit("uploaded", "Bytes of payloads uploaded by clients", Unit::Bytes, uploaded_bytes.clone());
+    registry.register_with_unit("uploaded", "Bytes of blob content uploaded by clients", Unit::Bytes, uploaded_bytes.clone());
     registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", state.bodies_stalled.clone());
-    registry.register("downloads", "Payloads, whole or in part, sent to clients", downloads.clone());
+    registry.register("downloads", "Downloads by clients, including range requests", downloads.clone());
     registry.register("downloads_missed", "Downloads that were cache misses", downloads_missed.clone());
-    registry.register_with_unit("downloaded", "Bytes of payloads sent to clients", Unit::Bytes, downloaded_bytes.clone());
+    registry.register_with_unit("downloaded", "Bytes of blob content sent to clients", Unit::Bytes, downloaded_bytes.clone());
 }
 
 fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &Status, placement: &PlacementStatus, usage: &Usage) {
     let scrub = state.scrub.state();
     let shown = [
-        ("blobs", "Live blobs", usage.live_blobs),
+        ("blobs", "Blobs that exist, excluding deleted ones", usage.live_blobs),
         ("tombstones", "Deleted blobs", usage.tombstones),
         ("blobs_in_conflict", "Blobs with concurrent versions", usage.conflicts),
-        ("payloads", "Payloads stored at this node", usage.payloads),
-        ("payload_bytes", "Bytes of the payloads stored at this node", usage.payload_bytes),
+        ("payloads", "Payloads (blob contents) stored on this node", usage.payloads),
+        ("payload_bytes", "Total size of the payloads stored on this node, in bytes", usage.payload_bytes),
         ("cache_bytes", "Bytes of cached payloads, which may be evicted", usage.cached_bytes),
-        ("space_bytes", "Capacity of this node for payloads, in bytes", service.store.space().given),
+        ("space_bytes", "Storage capacity of this node, in bytes", service.store.space().given),
         ("object_store_unsent_bytes", "Bytes waiting to be uploaded to the object store", usage.remote.unwrap_or_default().unsent_bytes),
-        ("object_store_failing", "Whether requests to the object store fail", service.store.remote_error().is_some().into()),
-        ("payloads_short", "Under-replicated payloads that this node keeps or should keep", placement.short as u64),
-        ("payloads_open", "Payloads waiting to be fetched, moved to another node, or have their copies recounted", placement.open as u64),
-        ("payloads_damaged", "Payloads that are missing because their copy here was damaged", usage.damaged),
-        ("scrub_running", "Whether a scrub is under way", u64::from(scrub.running)),
+        ("object_store_failing", "1 while requests to the object store are failing", service.store.remote_error().is_some().into()),
+        ("payloads_short", "Under-replicated payloads that this node stores or should store", placement.short as u64),
+        ("payloads_open", "Payloads in the repair queue, waiting for a transfer or a replica check", placement.open as u64),
+        ("payloads_damaged", "Payloads whose local copy was damaged and has not been replaced yet", usage.damaged),
+        ("scrub_running", "1 while a scrub (integrity check of stored data) is running", u64::from(scrub.running)),
         ("scrub_payloads", "Payloads checked by the current or last scrub", scrub.payloads),
         ("scrub_bytes", "Bytes checked by the current or last scrub", scrub.bytes),
         ("scrub_bad", "Damaged payloads found by the current or last scrub", scrub.bad),
         ("scrub_records_bad", "Damaged records found by the last scrub", scrub.records_bad),
         (
             "scrub_finished_seconds",
-            "When the last scrub ended, in seconds since 1970; 0 before the first",
+            "Unix time at which the last scrub finished; 0 if none has finished",
             scrub.finished.unwrap_or_default() / 1000,
         ),
         ("payloads_wanted", "Payloads that this node needs and does not have yet", status.wanted as u64),
         ("members_live", "Live members that have responded to this node, plus the node itself", status.live_members as u64),
-        ("local_health", "Lifeguard multiplier of the probe timeouts: 1 when healthy, 8 when overloaded", u64::from(status.local_health)),
+        ("local_health", "Multiplier for failure detection timeouts, from 1 (healthy) to 8 (overloaded)", u64::from(status.local_health)),
         ("uploads_running", "Uploads in progress", service.blobs.uploads_running() as u64),
         ("incarnation", "Incarnation number of this node in the membership protocol", status.incarnation),
         ("store_ailing", "1 while the store cannot be written", u64::from(service.store.degraded().is_some())),
-        ("uptime_seconds", "Seconds since the start", state.started.elapsed().as_secs()),
+        ("uptime_seconds", "Seconds since the node started", state.started.elapsed().as_secs()),
     ];
     for (name, help, value) in shown {
         let gauge = Gauge::<u64, AtomicU64>::default();
@@ -92,11 +93,11 @@ fn counters(registry: &mut Registry, service: &Service, status: &Status) {
     let DamageCounts { payloads, replaced, records } = service.store.damage();
     let (faults, reopenings) = service.store.error_counts();
     let of_store = [
-        ("commits", "Commits to the disk, each with an fsync", service.store.commits()),
-        ("store_faults", "Times that the store failed because of the disk", faults),
+        ("commits", "Commits to disk, each with an fsync", service.store.commits()),
+        ("store_faults", "Store failures caused by disk errors", faults),
         ("store_reopenings", "Times that the store was reopened after a failure", reopenings),
-        ("payloads_found_damaged", "Copies of payloads found damaged", payloads),
-        ("payloads_replaced", "Damaged copies of payloads replaced by good ones from other nodes", replaced),
+        ("payloads_found_damaged", "Damaged payloads detected on this node", payloads),
+        ("payloads_replaced", "Damaged payloads replaced with an intact copy from another node", replaced),
         ("records_found_damaged", "Records found damaged at startup", records),
     ];
     let of_core = status::named(&status.counters).into_iter().map(|(name, value)| (name, "Protocol counter, also shown in /status", value));

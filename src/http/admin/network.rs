@@ -1,4 +1,5 @@
-//! The map of the network as this node sees it: the members, their status reports, and its recent gossip exchanges.
+//! `GET /network`, which returns the data for the network map: the members, the status that each one reports, and this
+//! node's recent gossip exchanges.
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, get};
@@ -13,10 +14,10 @@ use tokio::time::Instant;
 use crate::State;
 use crate::errors::HttpError;
 
-/// Shows the members with their reports.
+/// Lists the members and the status that each one last reported.
 ///
-/// The node asks living members for their `/status`: at most 32 in two seconds, those asked longest ago first.
-/// `reported` tells when each one answered.
+/// This node requests `/status` from at most 32 live members every two seconds, starting with those it has not asked
+/// for the longest time. The field `reported` shows when each member responded.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members, and which ones this node gossiped with in the last minute", body = Map)))]
 #[get("/network")]
 pub(crate) async fn network(service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {

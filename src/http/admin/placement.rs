@@ -1,4 +1,5 @@
-//! Placement: the replication settings, the capacity of each node, and draining this node.
+//! Routes for replica placement: they show each node's capacity, change the replication settings, and drain this node
+//! (move its data to other nodes).
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, get, post};
@@ -14,26 +15,27 @@ use crate::errors::HttpError;
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PlacementQuery {
-    /// How many nodes of the network keep each payload: 1 to 255, or `all`.
+    /// The replication factor, which is the number of nodes that store each blob: 1 to 255, or `all`.
     copies: Option<String>,
-    /// Seconds after which other nodes take over from one that is dead or has left.
+    /// How long a node may be offline, in seconds, before its data is replicated to other nodes.
     away: Option<u32>,
-    /// Begins or ends the draining of this node. It cannot be combined with the others.
+    /// `true` starts moving this node's data to other nodes, and `false` cancels that. Cannot be combined with `copies`
+    /// or `away`.
     drain: Option<bool>,
 }
 
-/// Shows the settings of the network, what its nodes give, and what this node keeps.
-#[utoipa::path(tag = "node", responses((status = 200, description = "Placement", body = PlacementResponse)))]
+/// Returns the replication settings, the capacity of each node, and this node's storage usage.
+#[utoipa::path(tag = "node", responses((status = 200, description = "The replication settings and storage usage", body = PlacementResponse)))]
 #[get("/-/placement")]
 pub(crate) async fn placement(service: Data<Service>) -> Result<HttpResponse, HttpError> {
     Ok(answer(&service).await?)
 }
 
-/// Changes the settings of the network, or drains this node.
+/// Changes the network's replication settings, or drains this node.
 #[utoipa::path(tag = "node", params(PlacementQuery),
     responses((status = 200, description = "The change is saved on this node and is replicating to the others", body = PlacementResponse),
-    (status = 400, description = "The change is not possible", content_type = "application/problem+json"),
-    (status = 403, description = "Only the founder's nodes can change settings", content_type = "application/problem+json")))]
+    (status = 400, description = "The parameters are invalid, or the change cannot be applied", content_type = "application/problem+json"),
+    (status = 403, description = "Only nodes of the founder (the network's creator) can change the settings", content_type = "application/problem+json")))]
 #[post("/-/placement")]
 pub(crate) async fn change_placement(
     _may: MayAdmin,
@@ -44,7 +46,7 @@ pub(crate) async fn change_placement(
     let change = match (copies.is_some() || query.away.is_some(), query.drain) {
         (true, None) => LayoutChange::Settings(copies, query.away),
         (false, Some(draining)) => LayoutChange::Drain(draining),
-        _ => return Err(Error::Invalid("bad-query", "Specify either `drain`, or `copies` and `away`.".to_owned()).into()),
+        _ => return Err(Error::Invalid("bad-query", "Specify `copies`, `away` or both, or specify `drain` alone.".to_owned()).into()),
     };
     service.driver.change_layout(change).await?;
     Ok(answer(&service).await?)

@@ -1,4 +1,4 @@
-//! Starts a scrub, which verifies all stored payloads, and reports its progress.
+//! `POST /scrub`, which starts a scrub: a background check of all stored data against its checksums.
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, post};
@@ -18,9 +18,9 @@ pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
     ScrubResponse { running, payloads, bytes, bad, records_bad, begun: time(begun), finished: finished.map(time) }
 }
 
-/// Starts a scrub, unless one is running.
+/// Starts a scrub (an integrity check of all stored data), unless one is already running.
 #[utoipa::path(tag = "node", responses((status = 202, description = "The scrub is running; /status shows its progress", body = ScrubResponse),
-    (status = 401, description = "The write token is missing or wrong", content_type = "application/problem+json")))]
+    (status = 401, description = "The token is missing or invalid", content_type = "application/problem+json")))]
 #[post("/scrub")]
 pub(crate) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {
     state.scrub.start();

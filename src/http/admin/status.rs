@@ -1,4 +1,4 @@
-//! The status of this node.
+//! `GET /status`, which reports this node's state and counters as JSON.
 
 use std::collections::BTreeMap;
 
@@ -142,10 +142,10 @@ pub(crate) fn transfers(traffic: &TrafficCounts) -> [(&'static str, &'static str
     let TrafficCounts { received, kept, redundant, wrong, parts, resumed } = *traffic;
     [
         ("payload_bytes_received", "Bytes received in payload transfers from other nodes, including framing and proofs", received),
-        ("payload_bytes_kept", "Bytes of payloads from other nodes that were verified and kept", kept),
-        ("payload_bytes_redundant", "Duplicate payload bytes received: already stored, or fetched by another transfer", redundant),
+        ("payload_bytes_kept", "Payload bytes received from other nodes, verified and stored", kept),
+        ("payload_bytes_redundant", "Payload bytes received that were already stored or fetched by another transfer", redundant),
         ("payload_bytes_wrong", "Bytes from other nodes that did not match their hash", wrong),
-        ("payload_parts", "Parts of large payloads fetched", parts),
+        ("payload_parts", "Parts fetched in multi-part transfers of large payloads", parts),
         ("payload_bytes_resumed", "Bytes of partial transfers that were reused after a restart", resumed),
     ]
 }

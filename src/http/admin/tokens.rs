@@ -1,4 +1,5 @@
-//! Closed networks: issuing, listing and revoking tokens, and sharing blobs.
+//! Routes that issue, list and revoke access tokens, and create expiring links to blobs. They work only in a closed
+//! network.
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
@@ -30,15 +31,16 @@ const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TokenQuery {
-    /// Its rights, separated by commas: read, write, delete, admin; `read,write` by default.
+    /// The token's rights, as a comma-separated list of `read`, `write`, `delete` and `admin`. The default is
+    /// `read,write`.
     may: Option<String>,
-    /// For how many seconds it is valid; 30 days by default.
+    /// How long the token is valid, in seconds. The default is 30 days.
     seconds: Option<u64>,
-    /// How many bytes it may upload in all; any number by default.
+    /// The token's total upload quota, in bytes. The default is unlimited.
     bytes: Option<u64>,
-    /// A name for the list of tokens.
+    /// A label that identifies the token in listings.
     name: Option<String>,
-    /// Make an access key and a secret instead of a token.
+    /// Issues an S3 key pair (access key and secret key) instead of a token.
     s3: Option<bool>,
 }
 
@@ -49,22 +51,22 @@ pub(crate) struct TokenQuery {
 pub(crate) struct ShareQuery {
     /// The blob's GUID.
     blob: String,
-    /// For how many seconds the link is valid; a week by default.
+    /// How long the link is valid, in seconds. The default is one week.
     seconds: Option<u64>,
 }
 
-/// Issues a token or a key pair, which is valid at every node of this node's owner.
+/// Issues a token or an S3 key pair. It is valid on all nodes that have the same owner as this node.
 #[utoipa::path(tag = "tokens", params(TokenQuery), responses(
     (status = 201, description = "The token", body = TokenResponse),
     (status = 400, description = "Unknown right, validity period out of range, or name too long", content_type = "application/problem+json"),
-    (status = 409, description = "The network is open, or there are too many tokens", content_type = "application/problem+json")))]
+    (status = 409, description = "The limit on tokens has been reached, or the network is open and does not use tokens", content_type = "application/problem+json")))]
 #[post("/tokens")]
 pub(crate) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let TokenQuery { may, seconds, bytes, name, s3 } = query.into_inner();
     let (issuer, key) = signer(&service)?;
     let name = name.unwrap_or_default();
     if name.len() > MAX_NAME {
-        return Err(Error::Invalid("bad-query", format!("The name of a token may have at most {MAX_NAME} bytes.")).into());
+        return Err(Error::Invalid("bad-query", format!("A token name must be at most {MAX_NAME} bytes long.")).into());
     }
     let random = clock::entropy().map_err(Error::internal)?;
     let grant = Grant {
@@ -82,9 +84,9 @@ pub(crate) async fn issue(_may: MayAdmin, query: Query<TokenQuery>, service: Dat
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
 }
 
-/// Lists the tokens and key pairs of this node's owner, without their secrets.
+/// Lists the tokens and S3 key pairs of this node's owner. Secrets are not included.
 #[utoipa::path(tag = "tokens", responses((status = 200, description = "The tokens", body = TokensResponse),
-    (status = 409, description = "The network is open", content_type = "application/problem+json")))]
+    (status = 409, description = "This operation requires a closed network", content_type = "application/problem+json")))]
 #[get("/tokens")]
 pub(crate) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     require_closed(&service)?;
@@ -98,7 +100,7 @@ pub(crate) async fn list_tokens(_may: MayAdmin, service: Data<Service>) -> Resul
 #[utoipa::path(tag = "tokens", params(("id" = String, Path, description = "The token's id")), responses(
     (status = 204, description = "The revocation is saved on this node and is replicating to the others"),
     (status = 404, description = "This node does not know any token with that id", content_type = "application/problem+json"),
-    (status = 409, description = "The network is open", content_type = "application/problem+json")))]
+    (status = 409, description = "This operation requires a closed network", content_type = "application/problem+json")))]
 #[delete("/tokens/{id}")]
 pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     require_closed(&service)?;
@@ -106,11 +108,11 @@ pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Servi
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Makes a link that opens a blob without a token, until it expires.
+/// Creates an expiring link that allows a blob to be downloaded without a token.
 #[utoipa::path(tag = "tokens", params(ShareQuery), responses((status = 201, description = "The link", body = ShareResponse),
-    (status = 404, description = "Unknown", content_type = "application/problem+json"),
-    (status = 409, description = "The network is open", content_type = "application/problem+json"),
-    (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+    (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
+    (status = 409, description = "This operation requires a closed network", content_type = "application/problem+json"),
+    (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
 #[post("/shares")]
 pub(crate) async fn share(
     _may: MayRead,
@@ -140,8 +142,8 @@ pub(crate) async fn share(
 }
 
 fn require_closed(service: &Service) -> Result<(), Error> {
-    let why = "This network is open: anybody can join it with a node and read everything, so it has no tokens and no expiring links. \
-               Create a closed one with `gossip-cdn node --closed`.";
+    let why = "Tokens and expiring links require a closed network. This network is open, so anybody can join it and read everything. \
+               Create a closed network with `gossip-cdn node --closed`.";
     if service.settings.closed { Ok(()) } else { Err(Error::Conflict("open-network", why.to_owned())) }
 }
 

@@ -1,4 +1,5 @@
-//! Keeps private responses out of shared caches (`Cache-Control`) and away from other origins (CORS).
+//! Adjusts response headers so that shared caches do not store private responses (`Cache-Control`) and other web sites
+//! cannot read them (CORS).
 
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use gossip_cdn_service::auth::Exposure;

@@ -1,4 +1,4 @@
-//! Closes an event stream when its reader's token expires or is revoked.
+//! Closes a server-sent event stream when the client's token expires or is revoked.
 
 use actix_web::HttpRequest;
 use actix_web::web::Data;

@@ -1,4 +1,5 @@
-//! The routes that delete blobs. A delete writes a tombstone that supersedes all versions that this node has seen.
+//! Routes that delete blobs. A delete writes a tombstone (a deletion marker), which replaces all versions that this
+//! node has seen.
 
 use actix_web::web::{Data, Path, ReqData};
 use actix_web::{HttpRequest, HttpResponse, delete};
@@ -13,10 +14,10 @@ use crate::errors::{HttpError, other_name};
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"),
         ("visible" = Option<String>, Query, description = "Wait up to one second for every live node to learn of the deletion")),
     responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
-        (status = 404, description = "Unknown", content_type = "application/problem+json"),
-        (status = 410, description = "Deleted already", content_type = "application/problem+json"),
-        (status = 503, description = "A majority of voters is not available to check the precondition; nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The voters have not decided the conditional write yet; it may still succeed", content_type = "application/problem+json"),
+        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
+        (status = 410, description = "The blob had already been deleted", content_type = "application/problem+json"),
+        (status = 503, description = "Too few nodes are reachable to check the precondition (no quorum); nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The conditional write timed out waiting for consensus; it may still succeed", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}")]
 pub(crate) async fn delete(
@@ -28,11 +29,11 @@ pub(crate) async fn delete(
     Ok(remove(&request, &service, *blob, None).await?)
 }
 
-/// Deletes a blob by its link that ends in the file's name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name")),
+/// Deletes a blob, using a URL that includes the file name.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name")),
     responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
         (status = 404, description = "The blob does not exist, or the name in the link is wrong", content_type = "application/problem+json"),
-        (status = 410, description = "Deleted already", content_type = "application/problem+json"),
+        (status = 410, description = "The blob had already been deleted", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}/{name}")]
 pub(crate) async fn delete_named(

@@ -1,13 +1,13 @@
-//! Downloads of a blob, with conditional and range requests. By default the client gets the current version (the
-//! winner). With `?version=`, it can select a concurrent version instead.
+//! Routes that download blobs, with support for conditional and range requests. They return the current version, unless
+//! `?version=` selects a concurrent one.
 //!
 //! 1. Preconditions are evaluated before any byte of the payload is read.
-//! 2. `HEAD` equals `GET` without the body, and reads no payload. Only `GET` supports ranges.
+//! 2. `HEAD` returns the same headers as `GET`, but does not read the payload. Only `GET` supports ranges.
 //! 3. A client never receives wrong bytes. A failure before the first byte results in status 503, and a later failure
 //!    closes the connection.
 //! 4. A request for one range gets a 206 response. A request for several ranges gets a 206 response with a
 //!    `multipart/byteranges` body ([`Framing`]).
-//! 5. The socket of a client that stops reading times out ([`crate::on_connect`]).
+//! 5. If a client stops reading, its connection times out ([`crate::on_connect`]).
 //!
 //! [`gossip_cdn_service::read`] decides where the bytes come from.
 
@@ -51,22 +51,22 @@ const PASSED_ON: &str = "gossip-cdn; fwd=uri-miss";
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DownloadQuery {
-    /// Get this live version instead of the winner.
+    /// The id of a concurrent version to download instead of the current version.
     pub(crate) version: Option<String>,
-    /// Save the payload, whatever its type.
+    /// Makes browsers save the file instead of displaying it.
     download: Option<String>,
 }
 
-/// Downloads the payload of a blob.
+/// Downloads a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), DownloadQuery),
-    responses((status = 200, description = "The payload", body = Vec<u8>, content_type = "*/*"),
-        (status = 206, description = "The requested range, or several as multipart/byteranges", body = Vec<u8>, content_type = "*/*"),
+    responses((status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
+        (status = 206, description = "The requested range; multiple ranges are returned as multipart/byteranges", body = Vec<u8>, content_type = "*/*"),
         (status = 304, description = "The client's cached copy is up to date"),
-        (status = 404, description = "Unknown", content_type = "application/problem+json"),
-        (status = 410, description = "Deleted", content_type = "application/problem+json"),
+        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
+        (status = 410, description = "The blob has been deleted", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
-        (status = 416, description = "The range is outside the payload", content_type = "application/problem+json"),
-        (status = 503, description = "This node does not have the payload, and no node that has it responds", content_type = "application/problem+json")))]
+        (status = 416, description = "The range starts beyond the end of the blob", content_type = "application/problem+json"),
+        (status = 503, description = "The content is not stored on this node, and the nodes that store it are not responding", content_type = "application/problem+json")))]
 #[route("/blobs/{id}", method = "GET", method = "HEAD")]
 pub(crate) async fn download(
     request: HttpRequest,
@@ -77,9 +77,9 @@ pub(crate) async fn download(
     serve(&request, &service, *blob, None, &query, ContentPolicy::Blob).await.map_err(shared)
 }
 
-/// Downloads the payload of a blob by the link that ends in its file's name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name"), DownloadQuery),
-    responses((status = 200, description = "The payload", body = Vec<u8>, content_type = "*/*"),
+/// Downloads a blob, using a URL that includes the file name.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), DownloadQuery),
+    responses((status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
         (status = 404, description = "The blob does not exist, or the name in the link is wrong", content_type = "application/problem+json")))]
 #[route("/blobs/{id}/{name}", method = "GET", method = "HEAD", guard = "names_a_file")]
 pub(crate) async fn download_named(
@@ -97,9 +97,9 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
     is_payload(request.head().uri.path())
 }
 
-/// Lists the one file in the folder of a link that ends in a name.
+/// Returns a directory listing that contains only the blob's file.
 ///
-/// Programs that look for more files next to one, such as GDAL, look here first.
+/// Some programs, such as GDAL, list the parent directory of a URL to look for related files.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
     responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
         (status = 404, description = "The blob does not exist, or its link does not end in a file name", content_type = "application/problem+json")))]
@@ -128,7 +128,7 @@ pub(crate) fn shared(error: Error) -> HttpError {
     HttpError(crate::errors::problem(&error).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED))
 }
 
-/// Lets scripts of other origins send conditional requests and ranges.
+/// Handles the CORS preflight request, which allows cross-origin conditional and range requests.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
     responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/blobs/{id}")]
@@ -136,8 +136,8 @@ pub(crate) async fn preflight() -> HttpResponse {
     allowed()
 }
 
-/// The same for the link that ends in the file's name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name")),
+/// Handles the CORS preflight request for a URL that includes the file name.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name")),
     responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/blobs/{id}/{name}")]
 pub(crate) async fn preflight_named() -> HttpResponse {

@@ -1,4 +1,4 @@
-//! The response headers of downloads, and of 304 Not Modified.
+//! Builds the response headers for downloads, including 304 Not Modified responses.
 //!
 //! These headers control the freshness of cached responses (`Cache-Control`) in browsers and proxies. The default is
 //! `no-cache`: a cache may store the response, but must revalidate it with its `ETag` before each use. A specific

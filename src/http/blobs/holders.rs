@@ -1,4 +1,5 @@
-//! The holders of a blob's payload, and the blob's link as a QR code.
+//! Two routes that describe a blob: `/holders` lists the nodes that store its content, and `/qr` renders its URL as a
+//! QR code.
 
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -13,11 +14,11 @@ use crate::auth::{MayRead, share_of};
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
-/// Lists the nodes that hold the winner's payload.
+/// Lists the nodes that store the current version of a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
-    responses((status = 200, description = "The holders", body = HoldersResponse),
-        (status = 404, description = "Unknown", content_type = "application/problem+json"),
-        (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+    responses((status = 200, description = "The nodes that store the blob", body = HoldersResponse),
+        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
+        (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/holders")]
 pub(crate) async fn holders(_may: MayRead, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let blob = live(&service, *blob).await?;
@@ -34,11 +35,13 @@ pub(crate) async fn holders(_may: MayRead, blob: ReqData<BlobId>, service: Data<
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
 }
 
-/// Shows the link of a blob as a QR code. With the query of a shared link, it shows that link.
+/// Returns the blob's URL as a QR code.
+///
+/// If the request has the query parameters of a shared link, the QR code contains that shared link.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
     responses((status = 200, description = "The link as a QR code", body = String, content_type = "image/svg+xml"),
-        (status = 404, description = "Unknown", content_type = "application/problem+json"),
-        (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+        (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
+        (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/qr")]
 pub(crate) async fn qr(request: HttpRequest, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let blob = live(&service, *blob).await?;

@@ -1,4 +1,4 @@
-//! Paginated lists of blobs: newest first, by name, or by id.
+//! `GET /blobs`, which lists blobs one page at a time, sorted by time, name or id.
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -22,24 +22,25 @@ const MAX_LIMIT: usize = 1000;
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ListParams {
-    /// `newest` (first), `name` or `id`; by default newest, or name if `name` is given.
+    /// The sort order: `newest`, `name` or `id`. The default is `name` if the `name` parameter is set, and `newest`
+    /// otherwise.
     order: Option<String>,
-    /// Only blobs with a word in their file name that begins with this, in upper or lower case. Names that begin with
-    /// it come first.
+    /// Lists only blobs whose file name contains a word that starts with this text, ignoring case. File names that
+    /// start with the text are listed first.
     name: Option<String>,
-    /// The cursor from the page before.
+    /// The pagination cursor: the value of `next` in the previous page.
     after: Option<String>,
-    /// Entries, 1 to 1000; 100 by default.
+    /// The page size, from 1 to 1000. The default is 100.
     limit: Option<usize>,
-    /// Deleted blobs instead of live ones, newest first.
+    /// Lists deleted blobs instead of existing ones, newest first.
     deleted: Option<String>,
-    /// Only blobs with concurrent versions, newest first, including those whose winner is a tombstone.
+    /// Lists only blobs that have concurrent versions, newest first. Deleted blobs are included.
     conflicts: Option<String>,
-    /// Also ask the other nodes, and tell how many keep each blob.
+    /// Queries the other nodes and includes the number of copies of each blob.
     copies: Option<String>,
 }
 
-/// Lists live blobs, or deleted ones.
+/// Lists blobs. By default, deleted blobs are omitted.
 #[utoipa::path(tag = "blobs", params(ListParams), responses((status = 200, description = "A page of blobs", body = Page),
     (status = 400, description = "Unknown sort order, or the cursor belongs to another list", content_type = "application/problem+json")))]
 #[get("/blobs")]
@@ -84,7 +85,7 @@ fn query(wish: ListParams) -> Result<ListQuery, Error> {
         None | Some("newest") => Order::Newest,
         Some("name") => Order::Name,
         Some("id") => Order::Id,
-        Some(_) => return bad("order must be newest, name or id."),
+        Some(_) => return bad("`order` must be `newest`, `name` or `id`."),
     };
     if wish.name.is_some() && order != Order::Name {
         return bad("`name` can only be used with order=name.");
@@ -98,7 +99,7 @@ fn query(wish: ListParams) -> Result<ListQuery, Error> {
 /// How many entries a page has if the client asks for so many.
 pub(crate) fn page_limit(wish: Option<usize>) -> Result<usize, Error> {
     match wish.unwrap_or(LIMIT) {
-        0 => Err(Error::Invalid("bad-query", "limit must be at least 1.".to_owned())),
+        0 => Err(Error::Invalid("bad-query", "`limit` must be at least 1.".to_owned())),
         limit => Ok(limit.min(MAX_LIMIT)),
     }
 }

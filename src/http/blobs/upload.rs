@@ -1,8 +1,7 @@
-//! The upload routes, which create or replace blobs. [`gossip_cdn_service::blobs`] stores and publishes them.
+//! Routes that create or replace blobs. [`gossip_cdn_service::blobs`] does the actual storing.
 //!
-//! 1. An upload is published, which means that it becomes a version of a blob, only when its whole body has arrived and
-//!    matches any digest that the client sent. A form with several files publishes nothing until all of them have
-//!    arrived.
+//! 1. An upload becomes visible only after its whole body has arrived and matches any checksum that the client sent.
+//!    The files of a form become visible only after all of them have arrived.
 //! 2. If an upload replaces a blob and specifies neither a file name nor a media type, the new version keeps the name
 //!    and type of the previous version.
 
@@ -52,14 +51,14 @@ const WAIT: f64 = 10.0;
 pub(crate) struct UploadQuery {
     /// The file name.
     name: Option<String>,
-    /// Answer when this many nodes hold it durably, this one included.
+    /// Delays the response until this many nodes, including this one, have stored the blob durably.
     copies: Option<usize>,
-    /// Seconds to wait for the copies; 10 by default.
+    /// The maximum time to wait for `copies`, in seconds. The default is 10.
     timeout: Option<f64>,
-    /// For `PUT /blobs/{id}` without a body: write the bytes, type and name of this live version again, over all
-    /// others.
+    /// Resolves a conflict: copies the content, media type and file name of this version into a new version that
+    /// replaces all others. Use it with `PUT /blobs/{id}` and an empty body.
     from_version: Option<String>,
-    /// Answer when every live node serves it, after a second at most. Needs no value.
+    /// Delays the response by up to one second, until the write is visible on every live node. No value is needed.
     visible: Option<String>,
 }
 
@@ -67,17 +66,17 @@ impl UploadQuery {
     fn copies(&self) -> Result<Copies, Error> {
         let wanted = self.copies.unwrap_or(1);
         if !(1..=wire::MAX_MEMBERS).contains(&wanted) {
-            return Err(Error::Invalid("bad-query", format!("copies must be a number from 1 to {}.", wire::MAX_MEMBERS)));
+            return Err(Error::Invalid("bad-query", format!("`copies` must be a number from 1 to {}.", wire::MAX_MEMBERS)));
         }
         let timeout = Duration::try_from_secs_f64(self.timeout.unwrap_or(WAIT)).ok().filter(|timeout| *timeout <= MAX_WAIT);
         let timeout = timeout
-            .ok_or_else(|| Error::Invalid("bad-query", format!("timeout must be a number of seconds up to {}.", MAX_WAIT.as_secs())))?;
+            .ok_or_else(|| Error::Invalid("bad-query", format!("`timeout` must be between 0 and {} seconds.", MAX_WAIT.as_secs())))?;
         Ok(Copies { wanted, timeout })
     }
 }
 
-/// Stores a new blob with that file name, as `curl -T FILE http://node/` sends it.
-#[utoipa::path(tag = "blobs", params(("file_name" = String, Path, description = "The file's name"), UploadQuery),
+/// Creates a blob with the given file name. `curl -T FILE http://node/` sends this request.
+#[utoipa::path(tag = "blobs", params(("file_name" = String, Path, description = "The file name"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(Uploaded))]
 #[put("/{file_name}")]
@@ -100,7 +99,7 @@ pub(crate) async fn put_named(
     answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
-/// Stores a new blob without a file name, as `curl -T - http://node/` sends it.
+/// Creates a blob without a file name. `curl -T - http://node/` sends this request.
 #[utoipa::path(tag = "blobs", params(UploadQuery), request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(Uploaded))]
 #[put("/")]
@@ -116,7 +115,7 @@ pub(crate) async fn put_unnamed(
     raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
-/// Stores a new blob from the raw body, or one for each file of a form.
+/// Creates a blob from the request body, or one blob for each file in a multipart form.
 #[utoipa::path(tag = "blobs", params(UploadQuery),
     request_body(content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "multipart/form-data"))),
     responses(Uploaded))]
@@ -142,13 +141,13 @@ pub(crate) async fn post(
 /// Creates or replaces a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "Created, or written over a deleted blob", body = BlobResponse),
-        (status = 200, description = "A live version was replaced", body = BlobResponse),
+    responses((status = 201, description = "The blob was created; it did not exist or had been deleted", body = BlobResponse),
+        (status = 200, description = "The existing blob was replaced", body = BlobResponse),
         (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
-        (status = 503, description = "A majority of voters is not available to check the precondition; nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The voters have not decided the conditional write yet; it may still succeed", content_type = "application/problem+json"),
+        (status = 503, description = "Too few nodes are reachable to check the precondition (no quorum); nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The conditional write timed out waiting for consensus; it may still succeed", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
-        (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
+        (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/blobs/{id}")]
 pub(crate) async fn put(
     _may: MayWrite,
@@ -166,12 +165,12 @@ pub(crate) async fn put(
     answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
 }
 
-/// Creates or replaces a blob by a link that ends in a name, which becomes the blob's name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file's name"), UploadQuery),
+/// Creates or replaces a blob, and sets its file name from the URL.
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "Created, or written over a deleted blob", body = BlobResponse),
-        (status = 200, description = "A live version was replaced", body = BlobResponse),
-        (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
+    responses((status = 201, description = "The blob was created; it did not exist or had been deleted", body = BlobResponse),
+        (status = 200, description = "The existing blob was replaced", body = BlobResponse),
+        (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/blobs/{id}/{name}")]
 pub(crate) async fn replace_named(
     _may: MayWrite,
@@ -189,15 +188,15 @@ pub(crate) async fn replace_named(
 
 /// The answers to an upload of new blobs, for the OpenAPI description.
 #[derive(utoipa::IntoResponses)]
-#[expect(dead_code, reason = "it describes answers and is none")]
+#[expect(dead_code, reason = "it only documents the responses for OpenAPI")]
 enum Uploaded {
-    /// Stored; the answer has a link for each blob, or the descriptions or a page if Accept asks for them
+    /// Stored. The body has one URL for each blob, or is JSON or HTML if the Accept header requests that
     #[response(status = 201)]
     New(BlobResponse),
-    /// Stored here, but on fewer nodes than asked for
+    /// Stored, but on fewer nodes than requested
     #[response(status = 202)]
     Fewer(BlobResponse),
-    /// A problem
+    /// The request was rejected; the body explains why
     #[response(status = "4XX", content_type = "application/problem+json")]
     Problem,
 }
@@ -231,7 +230,7 @@ async fn raw(request: &HttpRequest, service: &Service, query: &UploadQuery, mut 
     let copies = query.copies()?;
     service.check_copies(copies.wanted).await?;
     if query.from_version.is_some() {
-        return Err(Error::Invalid("bad-query", "from_version works only with PUT /blobs/{id}.".to_owned()));
+        return Err(Error::Invalid("bad-query", "`from_version` can only be used with PUT /blobs/{id}.".to_owned()));
     }
     refuse_partial(headers)?;
     let condition = condition(headers, service, target.blob)?;
@@ -294,7 +293,7 @@ async fn form(request: &HttpRequest, service: &Service, query: &UploadQuery, bod
     }
     drop(permit);
     if arrived.is_empty() {
-        return Err(Error::Invalid("no-file", "The form has no file: none of its parts has a file name.".to_owned()));
+        return Err(Error::Invalid("no-file", "The form contains no file. At least one part must have a file name.".to_owned()));
     }
     quota.charge(service).await?;
     let written = service.blobs.publish(None, arrived, condition, copies).await?;
@@ -351,7 +350,7 @@ async fn restore(
         if !chunk.map_err(|error| body::cut(error, client_timeout))?.is_empty() {
             return Err(Error::Invalid(
                 "unexpected-body",
-                "from_version copies an existing version, so the request must not have a body.".to_owned(),
+                "`from_version` copies an existing version, so the request must not have a body.".to_owned(),
             ));
         }
     }
@@ -436,7 +435,7 @@ fn refuse_partial(headers: &HeaderMap) -> Result<(), Error> {
     }
     if headers.contains_key(header::CONTENT_RANGE) {
         // RFC 9110 section 14.5: a server without partial writes must not take a part for the whole.
-        return Err(Error::Invalid("partial-upload", "Content-Range is not supported; upload the whole payload.".to_owned()));
+        return Err(Error::Invalid("partial-upload", "Content-Range is not supported; upload the whole file in one request.".to_owned()));
     }
     Ok(())
 }

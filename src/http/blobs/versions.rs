@@ -1,4 +1,4 @@
-//! The live versions of a blob, and why one of them is the winner.
+//! `GET /blobs/{id}/versions`, which lists a blob's concurrent versions and explains which one won the conflict.
 
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -11,10 +11,10 @@ use gossip_cdn_service::{Error, Service};
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
-/// Lists the winner and its siblings.
+/// Lists the current version of a blob and any versions that conflict with it.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
-    responses((status = 200, description = "The live versions, the winner first", body = Versions),
-        (status = 404, description = "Unknown", content_type = "application/problem+json")))]
+    responses((status = 200, description = "The versions, starting with the current one", body = Versions),
+        (status = 404, description = "The blob does not exist", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/versions")]
 pub(crate) async fn versions(request: HttpRequest, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let blob = blob.into_inner();
@@ -57,19 +57,19 @@ fn reason(record: &Record) -> String {
     match record.versions() {
         [] => "The blob was never written.".to_owned(),
         [only] => {
-            format!("This is the only live version: its vector clock includes every other write that this node knows ({}).", only.id())
+            format!("Version {} is the only live version: it replaces all other writes that this node has seen.", only.id())
         }
         [winner, second, ..] if winner.origin.is_history() && !second.origin.is_history() => {
             "The conditional write won. A majority of the voters accepted it, so a concurrent write cannot override it.".to_owned()
         }
         [winner, second, ..] if winner.stamp > second.stamp => format!(
-            "The later write won. None of the vector clocks includes another, so the greatest (stamp, origin) wins: stamp {} of origin {} is \
-             greater than stamp {} of origin {}.",
+            "The later write won. The versions are concurrent, so their timestamps decide: timestamp {} from node {} is \
+             later than timestamp {} from node {}.",
             winner.stamp, winner.origin, second.stamp, second.origin
         ),
         [winner, second, ..] => format!(
-            "Concurrent versions: none of their vector clocks includes another, so the greatest (stamp, origin) wins. The stamps are equal ({} and \
-             {}), and origin {} is greater than origin {}.",
+            "The higher node id won. The versions are concurrent and their timestamps are equal ({} and \
+             {}), so the node ids decide: {} is higher than {}.",
             winner.stamp, second.stamp, winner.origin, second.origin
         ),
     }
@@ -91,10 +91,10 @@ mod tests {
     fn the_reason_names_the_rule_both_stamps_and_both_origins() {
         let (a, b) = (version(1, 5), version(2, 9));
         let text = reason(&Record::from(vec![a.clone(), b.clone()]));
-        for part in [&a.stamp.to_string(), &b.stamp.to_string(), &a.origin.to_string(), &b.origin.to_string(), "greatest (stamp, origin)"] {
+        for part in [&a.stamp.to_string(), &b.stamp.to_string(), &a.origin.to_string(), &b.origin.to_string(), "timestamps decide"] {
             assert!(text.contains(part), "{text}");
         }
-        assert!(reason(&Record::from(vec![version(1, 7), version(2, 7)])).contains("The stamps are equal"));
+        assert!(reason(&Record::from(vec![version(1, 7), version(2, 7)])).contains("timestamps are equal"));
         assert!(reason(&Record::from(vec![a])).contains("only live version"));
     }
 }

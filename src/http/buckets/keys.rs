@@ -22,7 +22,7 @@ pub(crate) struct KeyPath {
 impl KeyPath {
     /// Takes a key as a path has it.
     pub(crate) fn new(owner: OwnerId, bucket: &str, escaped: &str) -> Result<Self, Error> {
-        let not_text = |_| Error::Invalid("bad-path", "A key must be text in UTF-8.".to_owned());
+        let not_text = |_| Error::Invalid("bad-path", "An object key must be valid UTF-8.".to_owned());
         let key = percent_decode_str(escaped).decode_utf8().map_err(not_text)?.into_owned();
         Ok(Self { owner, bucket: bucket_name(bucket)?.to_owned(), key })
     }
@@ -52,7 +52,7 @@ pub(crate) fn bucket_name(name: &str) -> Result<&str, Error> {
     if is_bucket_name(name) {
         Ok(name)
     } else {
-        Err(Error::Invalid("bad-bucket", format!("Choose another name: {}.", ObjectError::Bucket)))
+        Err(Error::Invalid("bad-bucket", format!("Invalid bucket name: {}.", ObjectError::Bucket)))
     }
 }
 

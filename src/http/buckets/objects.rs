@@ -1,4 +1,5 @@
-//! The routes of `/BUCKET/KEY`. An object is a blob, so they reuse the upload, download and delete of blobs.
+//! Routes that upload, download and delete the objects in a bucket (`/BUCKET/KEY`). Objects are stored as blobs, so
+//! these routes reuse the blob handlers.
 
 use actix_web::guard::{self, GuardContext};
 use actix_web::http::header::HeaderMap;
@@ -26,10 +27,10 @@ pub(crate) const KEYED: &str = "/{bucket}/{key}";
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "it only describes the path, which `KeyPath` reads")]
 struct KeyParams {
-    /// The bucket's name. Write `-/buckets/NAME` if a route has that name, and `~OWNER/NAME` for a public bucket of
-    /// another owner.
+    /// The bucket's name. Use `-/buckets/NAME` if the name collides with an API path such as `status`. Use
+    /// `~OWNER/NAME` for another owner's public bucket.
     bucket: String,
-    /// The key, with its slashes.
+    /// The object's key, which may contain slashes.
     key: String,
 }
 
@@ -37,12 +38,12 @@ fn names_a_key(request: &GuardContext<'_>) -> bool {
     request.req_data().contains::<KeyPath>()
 }
 
-/// Downloads an object, or shows a folder: its `index.html`, or else a list.
+/// Downloads an object. For a folder, returns its `index.html`, or a file listing if there is none.
 #[utoipa::path(tag = "buckets", params(KeyParams, DownloadQuery, FolderQuery),
-    responses((status = 200, description = "The payload; the Blob header has its GUID. Ranges and conditions work as for blobs", body = Vec<u8>, content_type = "*/*"),
+    responses((status = 200, description = "The object's content. The Blob header contains its GUID. Range and conditional requests are supported", body = Vec<u8>, content_type = "*/*"),
         (status = 302, description = "The key is a folder; redirects to the path with a trailing slash"),
-        (status = 404, description = "An error response, or the bucket's 404.html if it has one"),
-        (status = 410, description = "Deleted", content_type = "application/problem+json")))]
+        (status = 404, description = "The object does not exist. The body is the bucket's 404.html, if there is one"),
+        (status = 410, description = "The object has been deleted", content_type = "application/problem+json")))]
 #[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
 pub(crate) async fn read_object(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     read(request, path, service).await
@@ -57,7 +58,7 @@ async fn read(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Servic
     site::answer(&request, &service, &path, ContentPolicy::Sandbox).await.map_err(download::shared)
 }
 
-/// Lets scripts of other origins send conditional requests and ranges.
+/// Handles the CORS preflight request, which allows cross-origin conditional and range requests.
 #[utoipa::path(tag = "buckets", params(KeyParams),
     responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/{bucket}/{key:.*}", guard = "names_a_key")]
@@ -65,15 +66,16 @@ pub(crate) async fn preflight_object() -> HttpResponse {
     download::allowed()
 }
 
-/// Creates or replaces an object. The first one makes the bucket.
+/// Creates or replaces an object. The bucket is created if it does not exist.
 ///
-/// The object keeps Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires for its readers.
+/// The headers Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires are stored with the
+/// object and returned with downloads.
 #[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "Created", body = BlobResponse),
-        (status = 200, description = "Replaced", body = BlobResponse),
+    responses((status = 201, description = "The object was created", body = BlobResponse),
+        (status = 200, description = "The existing object was replaced", body = BlobResponse),
         (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
-        (status = "4XX", description = "A problem", content_type = "application/problem+json")))]
+        (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(
     _may: MayWrite,
@@ -94,8 +96,8 @@ pub(crate) async fn put_object(
 /// Deletes an object.
 #[utoipa::path(tag = "buckets", params(KeyParams),
     responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
-        (status = 404, description = "Unknown", content_type = "application/problem+json"),
-        (status = 410, description = "Deleted already", content_type = "application/problem+json"),
+        (status = 404, description = "The object does not exist", content_type = "application/problem+json"),
+        (status = 410, description = "The object had already been deleted", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn delete_object(
@@ -105,7 +107,7 @@ pub(crate) async fn delete_object(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     if path.key.is_empty() {
-        return Err(Error::Invalid("no-key", format!("This path has no key. DELETE /-/buckets/{} removes the bucket.", path.bucket)).into());
+        return Err(Error::Invalid("no-key", format!("Missing key. To remove the bucket, use DELETE /-/buckets/{}.", path.bucket)).into());
     }
     let answer = crate::blobs::delete::remove(&request, &service, path.id(), None).await;
     answer.map_err(|error| HttpError::from(if matches!(error, Error::UnknownBlob) { Error::UnknownKey } else { error }))
@@ -114,7 +116,7 @@ pub(crate) async fn delete_object(
 /// The object that an upload describes.
 fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
     if is_folder(&path.key) {
-        return Err(Error::Invalid("no-key", "This is the path of a folder: add the name of the file.".to_owned()));
+        return Err(Error::Invalid("no-key", "The path refers to a folder. Add a file name to the end of the path.".to_owned()));
     }
     objects::describe(&path.bucket, &path.key, headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
 }

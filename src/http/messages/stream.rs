@@ -1,4 +1,4 @@
-//! Streams the message history: one server-sent event for each message that this node delivers.
+//! `GET /messages/stream`, which sends a server-sent event for each message that this node delivers.
 //!
 //! 1. No message is skipped or repeated. An event's id is the message's cursor (its position in this node's delivery
 //!    order). A client that reconnects with `Last-Event-ID` continues after that position.
@@ -30,13 +30,14 @@ const PAGE: usize = 16;
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Start {
-    /// A cursor; `0` is the beginning. By default the stream begins now. `Last-Event-ID` takes precedence.
+    /// The cursor after which the stream starts, or `0` for all messages. By default, only new messages are sent. The
+    /// `Last-Event-ID` header overrides this parameter.
     after: Option<String>,
 }
 
-/// Sends every message delivered here, from now on or from a cursor on.
-#[utoipa::path(tag = "messages", params(Start, ("Last-Event-ID" = Option<String>, Header, description = "The cursor of the last event seen")),
-    responses((status = 200, description = "Server-sent events of the type `message`, with the same data as the history listing. \
+/// Streams messages as this node delivers them, optionally starting from a cursor.
+#[utoipa::path(tag = "messages", params(Start, ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event that the client received")),
+    responses((status = 200, description = "Server-sent events of the type `message`, in the same format as GET /messages. \
         A client that reads nothing for ten seconds receives a `dropped` event with the reason and the id to resume from, and the \
         stream ends.",
         body = String, content_type = "text/event-stream"),

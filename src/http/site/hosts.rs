@@ -1,7 +1,7 @@
-//! Virtual hosts: buckets that have their own host name (`--host NAME=BUCKET`).
+//! Virtual hosting: serves a bucket under its own host name (`--host NAME=BUCKET`).
 //!
-//! Scripts in such a bucket are allowed to run, and can send any request to that host name. So requests to it never
-//! reach the APIs of the node.
+//! Pages in such a bucket may run scripts, which can send any request to that host name. For this reason, the node's
+//! APIs are not available under that host name.
 
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;

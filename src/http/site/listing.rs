@@ -1,4 +1,5 @@
-//! The HTML listing of a folder. Its links are relative, so it works under every path and host name of its bucket.
+//! Renders the HTML directory listing for a folder in a bucket. The links are relative, so they work under any URL at
+//! which the bucket is served.
 
 use actix_web::HttpResponse;
 use gossip_cdn_schema::blobs::written;

@@ -51,7 +51,8 @@ pub(crate) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &Ke
     let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };
     let page = service.store.objects(folder.owner, &folder.bucket, query)?;
     if page.next.is_some() {
-        let detail = format!("A zip may have at most {MAX_FILES} files. Download the subfolders separately, or use an S3 client.");
+        let detail =
+            format!("A zip archive can contain at most {MAX_FILES} files. Download the subfolders separately, or use an S3 client.");
         return Err(Error::Invalid("too-many-files", detail));
     }
     let name = format!("{}.zip", base_name(format!("{}/{}", folder.bucket, folder.key).trim_end_matches('/')));

@@ -1,7 +1,7 @@
-//! Content negotiation: the format of the response to an upload is chosen by `Accept` (RFC 9110 section 12.5.1).
+//! Content negotiation: chooses the format of an upload response from the `Accept` header (RFC 9110 section 12.5.1).
 //!
-//! curl is a first-class client: a client that states no preference gets just the link. Programs ask for
-//! `application/json`. Browsers that send a form without a script prefer `text/html`.
+//! A client that states no preference, such as curl, gets the blob's URL as plain text. Programs can request
+//! `application/json`, and browsers that submit a form get `text/html`.
 
 use actix_web::http::header::{self, HeaderMap};
 

@@ -1,6 +1,7 @@
-//! The response to a request for several byte ranges: `multipart/byteranges` (RFC 9110 section 14.6).
+//! Builds the `multipart/byteranges` response to a request for several byte ranges (RFC 9110 section 14.6).
 //!
-//! The boundary comes from the payload's hash, so nobody can write a payload that contains its own boundary.
+//! The multipart boundary is derived from the content's hash, so it is infeasible to craft a file that contains its own
+//! boundary.
 
 use std::io;
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! Parses the precondition headers and entity tags (`ETag`) of the native API (RFC 9110 section 13).
+//! Conditional requests: parses and evaluates `If-Match`, `If-None-Match` and the other precondition headers (RFC 9110
+//! section 13).
 //!
 //! 1. An entity tag of this API is `"b3-<first 32 hexadecimal digits of BLAKE3>"`. A well-formed tag of any other form
 //!    is accepted, but matches nothing.

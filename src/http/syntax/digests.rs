@@ -1,7 +1,6 @@
-//! Checksums in HTTP digest fields (RFC 9530): `Content-Digest` and `Repr-Digest`, dictionaries of byte sequences.
+//! Parses and formats the checksum headers `Content-Digest` and `Repr-Digest` (RFC 9530).
 //!
-//! An upload's representation is its content, so both fields mean the same. Algorithms other than `sha-256` are
-//! ignored.
+//! For an upload, both headers are checked against the request body. Algorithms other than `sha-256` are ignored.
 
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;

@@ -1,4 +1,5 @@
-//! `Content-Disposition`: file names, and whether a browser opens a payload or saves it (RFC 6266).
+//! Builds the `Content-Disposition` header (RFC 6266), which sets a download's file name and determines whether a
+//! browser displays the file or saves it.
 //!
 //! 1. By default, only text files and the media types in [`INLINE`] open in the browser. Everything else is saved as a
 //!    download, including HTML, SVG and XML. So scripts in untrusted uploads never run on the node's origin. Pages in

@@ -321,7 +321,7 @@ fn what_is_wrong_is_said_and_changes_nothing() {
     assert_eq!(say(node, &"a".repeat(64 << 10), "").status, 202);
     let problem = node.post_with("/messages", &[("content-type", "text/plain")], b"\xff\xfe").problem(400);
     assert!(problem.contains("UTF-8"), "{problem}");
-    assert!(say(node, "x", "?channel=fifo").problem(400).contains("causal or ordered"));
+    assert!(say(node, "x", "?channel=fifo").problem(400).contains("`causal` or `ordered`"));
     say(node, "x", "?wait=forever").problem(400);
     say(node, "x", "?wait=delivered&timeout=-1").problem(400);
     let foreign = "1.53290693-da69-84b6-a0ea-0d38b50f5431";
