@@ -1,5 +1,5 @@
-//! Publishes an invitation to a closed network, so that anyone can join it. The `--open` flag enables this, and changes
-//! the bootstrap node in two ways:
+//! Publishes an invitation to a closed (invitation-only) network, so that anyone can join it. The `--open` flag enables
+//! this, and changes the bootstrap node in two ways:
 //!
 //! 1. It registers only nodes whose certificate chain proves that they belong to that network. Otherwise, outsiders
 //!    would discover each other here and form a separate network.

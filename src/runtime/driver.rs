@@ -6,10 +6,10 @@
 //! 2. The core's disk writes (values of the type `Persist`) go to the store's writer in the order in which the core
 //!    requests them. See the module `persists`.
 //! 3. Clients can read their own writes: a read of the message history first waits for pending disk writes
-//!    ([`Handle::history`]). This is necessary because a message can be acknowledged ([`Standing::Ordered`]) before
-//!    this node has stored its delivery.
-//! 4. When the node has to change its key, because another node uses the same key, a new core replaces the old core as
-//!    soon as the new key is on disk. Calls that arrive in the meantime wait for the new core.
+//!    ([`Handle::history`]). Otherwise the read could miss a message that was already acknowledged
+//!    ([`Standing::Ordered`]).
+//! 4. If another node uses the same key, the driver stores a new key and then builds a new core. Calls that arrive in
+//!    the meantime wait for the new core.
 //! 5. When the store fails, the driver reopens the store and builds a new core from it. Pending calls get an error, and
 //!    the disk writes that the old core had queued are dropped. The new core refuses to publish an upload whose bytes
 //!    were stored before the failure, because these bytes may have been lost.

@@ -3,9 +3,9 @@
 //! A signature is either in the `Authorization` header or in the query of a presigned URL. It is verified in these
 //! steps:
 //!
-//! 1. [`crate::validation`] rejects a SigV4 signature that omits a required `x-amz-*` header, a presigned SigV4 URL
-//!    that is valid for more than a week, and a SigV2 `Authorization` header whose request date is off by over 15
-//!    minutes.
+//! 1. [`crate::validation`] makes three checks. A SigV4 signature must cover the required `x-amz-*` headers. A
+//!    presigned SigV4 URL must be valid for at most a week. With a SigV2 `Authorization` header, the request's date
+//!    must be within 15 minutes of the node's clock.
 //! 2. The `s3s` crate calls `get_secret_key` in this module to look up the secret of the request's access key.
 //! 3. `s3s` recomputes the signature (an HMAC of the canonical request) with that secret, and compares it with the
 //!    client's. Signed chunks of an `aws-chunked` body are verified later, as they arrive.

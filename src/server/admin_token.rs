@@ -4,9 +4,9 @@
 //! A local client address would not be proof, because a proxy on the node's machine makes every client look local.
 //!
 //! 1. Only the user that runs the node can read the file.
-//! 2. The token contains its node's listen address, and the CLI sends the token only to that address. This matters
-//!    because the CLI asks the server for the file's path, and a malicious server could reply with the path of a real
-//!    node's token.
+//! 2. The token contains its node's listen address, and the CLI sends the token only to that address. The CLI learns
+//!    the file's path from the server. Without this rule, a malicious server could name another node's token file and
+//!    receive that token.
 //! 3. The node generates a new token at each start. If another process takes over a stopped node's port and receives
 //!    the old token, that token is useless.
 

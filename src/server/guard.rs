@@ -10,9 +10,9 @@
 //!
 //! Clients other than browsers are not affected: they send the address that they were given as `Host`, and no `Origin`.
 //!
-//! A proxy may rewrite `Host`, so that it no longer matches the `Origin` of this server's own page. For a page loaded
-//! over TLS, the browser also sends `Sec-Fetch-Site` (W3C Fetch Metadata), and a write is allowed if that header says
-//! `same-origin`. The header is correct behind a proxy too, and no page can set it.
+//! Behind a proxy that rewrites `Host`, even the server's own page would look foreign. A write is therefore also
+//! allowed if it has `Sec-Fetch-Site: same-origin` (W3C Fetch Metadata). Browsers send this header over TLS, and no
+//! page can forge it.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;

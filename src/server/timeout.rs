@@ -1,8 +1,8 @@
 //! Timeouts for slow clients: an idle timeout combined with a minimum data rate.
 //!
 //! 1. A client starts with a time budget of [`ClientTimeout::idle`], which is also the maximum. Time spent waiting for
-//!    the client is deducted from the budget. Each byte that arrives adds the time that one byte takes at
-//!    [`ClientTimeout::rate`]. The client times out when the budget is used up.
+//!    the client is deducted from the budget. Every [`ClientTimeout::rate`] bytes that arrive add one second. The
+//!    client times out when the budget is used up.
 //! 2. Only waiting for the client counts. A slow disk at this node does not use up the budget.
 //!
 //! For example, with the defaults of 30 seconds and 240 bytes per second, a silent client times out after 30 seconds. A

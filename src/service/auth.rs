@@ -16,14 +16,14 @@
 //!    except the admin right. An issued token or key pair has the rights of its grant.
 //! 4. If the node has no write token, key pair or public URL, a client on the same machine may read, write and delete
 //!    without a credential. The admin right always needs a credential in a closed network.
-//! 5. A node that holds its owner's private key, which can invite and expel nodes, accepts the admin right only in
-//!    tokens that this node signed itself. Otherwise any other node of that owner could issue itself an admin token and
-//!    download the key.
-//! 6. Everybody may read a public bucket, except that a `--private` node requires the read right for the public buckets
-//!    of other owners. The private buckets of other owners look as if they did not exist.
+//! 5. An owner's private key can invite and expel nodes, and an admin can download it. So a node that holds this key
+//!    accepts an issued admin token only if it signed that token itself. Otherwise any other node of that owner could
+//!    issue a token and steal the key.
+//! 6. Everybody may read a public bucket. On a `--private` node, however, the public buckets of other owners require
+//!    the read right. The private buckets of other owners are reported as not found.
 //! 7. Anybody can compute an object's GUID from its bucket and key, so knowing that GUID proves nothing. Access by the
-//!    GUID therefore requires the same permissions as access to the bucket. The tombstone of a deleted object does not
-//!    name its bucket, so a deleted object is treated as private, and so is an unknown object.
+//!    GUID therefore requires the same permissions as access to the bucket. Deleted and unknown objects are treated as
+//!    private, because their bucket is not known.
 
 mod access_keys;
 mod credentials;

@@ -3,12 +3,11 @@
 //! The sources are tried in this order.
 //!
 //! 1. This node's disk, or its remote tier (an external object store behind the disk).
-//! 2. On a cache miss: a fetch from a peer into this node's cache, if the payload fits in the cache and its first byte
-//!    arrives within `CACHE_TIMEOUT`.
-//! 3. A relay from the nodes on which replica placement is likely to have put the payload. A relay passes the bytes to
-//!    the client without storing them.
-//! 4. A fetch with a longer timeout, which also tries other members of the network.
-//! 5. A relay from any node that confirms a copy, if this node has no space or its remote tier is failing.
+//! 2. A peer, through this node's cache. The content must fit in the cache, and its first byte must arrive within
+//!    `CACHE_TIMEOUT`.
+//! 3. A node that should have a replica. The bytes are relayed: they go to the client without being stored here.
+//! 4. Any member that has a copy, with a longer timeout. The content is stored on this node.
+//! 5. Any member that has a copy, by relay. This is tried only if this node has no space or its remote tier is failing.
 
 use std::cell::Cell;
 use std::time::Duration;

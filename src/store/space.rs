@@ -6,9 +6,9 @@
 //! 2. Cached copies count as free space. The store's writer evicts them as needed before the reserved bytes are written
 //!    (`writer/commit/eviction.rs`).
 //! 3. The cache also leaves [`HEADROOM`] bytes free on the disk, so that it never prevents records from being stored.
-//! 4. The local files of payloads that were offloaded to the [remote tier](crate::remote) are evicted too, after the
-//!    cached copies. This eviction stops if the node no longer owns its prefix in the object store, because a local
-//!    file may then be the only copy.
+//! 4. After the cached copies, the writer evicts local files that also exist in an external object store (the [remote
+//!    tier](crate::remote)). It does not evict them if the node has lost ownership of its prefix in that store, because
+//!    a local file may then be the only copy.
 
 use std::collections::BTreeMap;
 use std::io;

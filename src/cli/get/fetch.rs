@@ -3,8 +3,8 @@
 //! 1. Bytes are passed to the output in order and exactly once, regardless of interruptions and retries.
 //! 2. After an interruption, the next attempt resumes at the byte where the previous attempt stopped. A node is no
 //!    longer used after [`ATTEMPTS`] consecutive attempts without progress.
-//! 3. A node that lacks the blob or has another version of it is dropped immediately. A node that failed in another way
-//!    is retried only when every other node has failed at least as many times.
+//! 3. A node that lacks the blob or has another version of it is dropped immediately. After any other failure, the next
+//!    attempt goes to the node that has failed least often.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;

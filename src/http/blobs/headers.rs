@@ -4,9 +4,8 @@
 //! `no-cache`: a cache may store the response, but must revalidate it with its `ETag` before each use. A specific
 //! version (`?version=`) of a blob outside a bucket never changes, so it is `immutable` and fresh for a year.
 //!
-//! If an object in a bucket was uploaded with its own `Cache-Control` or `Expires` header, that header is sent, and the
-//! stored `Cache-Control` replaces the default. `auth/exposure.rs` then restricts the caching of responses that are not
-//! public.
+//! An object in a bucket is served with the `Cache-Control` and `Expires` headers of its upload, if it had any.
+//! Finally, `auth/exposure.rs` restricts the caching of responses that are not public.
 
 use std::fmt::{Display, Write as _};
 use std::time::{Duration, SystemTime};

@@ -4,8 +4,8 @@
 //!    names. It does not grow with the size of the files.
 //! 2. If a payload cannot be read, the connection closes before the central directory. So no program mistakes a
 //!    truncated archive for a complete one.
-//! 3. The archive is not a snapshot of the folder. Each file is one complete version, namely the version that is
-//!    current when the file's turn comes. A file that has been deleted by then is left out.
+//! 3. The archive is not a snapshot of the folder. Each file is looked up just before it is sent, and is left out if it
+//!    has been deleted. A file never mixes bytes of two versions.
 
 use std::cell::RefCell;
 use std::future::ready;

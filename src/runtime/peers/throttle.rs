@@ -1,9 +1,9 @@
-//! Applies a rate limit (the repair rate) to the combined bandwidth of all repairs, which are the background downloads
-//! that restore missing replicas.
+//! Limits the total bandwidth of repairs, the background downloads that restore missing replicas. This rate limit is
+//! called the repair rate.
 //!
 //! The limiter is a leaky bucket. A download requests one part of a file at a time. Before each request, it waits until
-//! the bucket is empty and then adds the part to the bucket. So a burst is at most one part, and no connection is held
-//! while a download waits.
+//! the bucket is empty and then adds the part's size to the bucket. So a burst is at most one part, and no connection
+//! is held while a download waits.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

@@ -1,9 +1,11 @@
 //! The on-disk encoding of the message history. Every key starts with the id of the history.
 //!
-//! A slot is a position of the Paxos log, and holds a batch of ordered messages. The delivery index is a message's
-//! position in this node's delivery order. An ordered message also has a number, which is its position in the total
-//! order. A message's origin is the node that accepted it from a client, and its frontier lists its causal
-//! dependencies.
+//! The tables use these terms:
+//!
+//! - A *slot* is a position in the Paxos log. It holds a batch of ordered messages.
+//! - A message's *delivery index* is its position in this node's delivery order.
+//! - An ordered message's *number* is its position in the total order, which is the same on all nodes.
+//! - A message's *origin* is the node that accepted it from a client. Its *frontier* lists its causal dependencies.
 //!
 //! | table | rest of the key | value |
 //! |---|---|---|

@@ -1,12 +1,11 @@
-//! A pin protects a payload (blob content) from garbage collection while no blob refers to the payload yet, for example
-//! during an upload.
+//! Pins: temporary references that protect a payload (blob content) from garbage collection. For example, an upload
+//! pins its payload until a blob refers to it.
 //!
 //! A payload is *condemned* while the garbage collector removes its row and unlinks its file.
 //!
 //! 1. A pinned payload is never condemned.
-//! 2. No new file may take the name of a condemned payload, because the pending unlink would delete the new file. Files
-//!    are named by their hash, so this affects an upload or transfer of the same bytes. That upload or transfer waits
-//!    in [`Pins::wait_until_spared`] until the old file is gone.
+//! 2. An upload or transfer of a condemned payload waits until the old file is gone ([`Pins::wait_until_spared`]).
+//!    Files are named by their hash, so the pending unlink would otherwise delete the new file.
 //! 3. If garbage collection skipped a payload only because of a pin, the store's writer checks the payload again when
 //!    its last pin is dropped.
 //! 4. The bytes of a small upload are held here, in memory, until the record that refers to them is written. This puts

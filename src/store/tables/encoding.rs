@@ -1,8 +1,10 @@
 //! The binary encoding of records on disk. Numbers in parentheses are sizes in bytes.
 //!
-//! A record holds the versions of one blob that no later write has replaced (its live versions). The winner is the
-//! version that reads return. A version's stamp is its hybrid logical clock timestamp, its origin is the node that
-//! wrote it, and its clock is its vector clock. The state hash is a hash of all live versions.
+//! A record is the metadata of one blob. It holds the *live* versions, those that no later write has replaced. The
+//! *winner* is the version that reads return. The *state hash* is a hash of all live versions.
+//!
+//! Each version has a *stamp* (a hybrid logical clock timestamp), an *origin* (the node that wrote it) and a vector
+//! *clock*.
 //!
 //! ```text
 //! row      state hash (8), then the live versions, the winner first

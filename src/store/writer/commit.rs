@@ -6,9 +6,8 @@
 //! that no later write has superseded.
 //!
 //! 1. The indexes always match the records ([`crate::tables::indexes`]).
-//! 2. A record claims the payloads of its live versions. It also keeps its claim on the payload of a superseded version
-//!    until the payload of the newer version has arrived on this node. A delete has no payload to wait for, so it
-//!    releases the old payload immediately.
+//! 2. A record claims the payloads of its live versions. After an overwrite, it also claims the old payload until the
+//!    new payload has arrived on this node. A delete releases the old payload immediately.
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
 //! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. A conditional write
 //!    that this node has proposed claims its payload until the write is decided.

@@ -1,9 +1,8 @@
 //! Records in the database which payloads have been offloaded to the external object store (the [remote
 //! tier](crate::remote)). Without a remote tier, this module does nothing.
 //!
-//! 1. Every payload file that the node keeps as a replica, rather than as cache, is either queued for upload or already
-//!    offloaded. The exception is files from before the remote tier was configured, which the background task
-//!    `Offloader` queues gradually.
+//! 1. Every replica file is either queued for upload or already offloaded. Cached copies are not offloaded. Files that
+//!    existed before the remote tier was configured are queued gradually, by the background task `Offloader`.
 //! 2. The commit that removes a replica also queues its object in the remote tier for deletion.
 
 use gossip_cdn_protocol::ContentHash;
