@@ -33,7 +33,7 @@ export const token = {
 export const share = {
   week: 'Share for a week', title: (name) => `Share ${name}`,
   until: (when) => `Anybody with this link can open the file without a token until ${when}.`,
-  notPrivate: 'The file stays accessible after the link expires, to anybody who removes the part from the “?” on. To prevent this, start the node with --private.',
+  notPrivate: 'Even after the link expires, anybody can open the file by removing the “?” and everything after it. To prevent this, start the node with --private.',
   notPrivateBucket: 'This bucket can be read without a token, so the file stays accessible after the link expires.',
   noCode: 'This file’s link may require a token. Choose “Share for a week” to get a QR code that works without a token.',
 };

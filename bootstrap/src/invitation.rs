@@ -31,7 +31,9 @@ impl PublicInvitation {
         let word = text.split_whitespace().find(|word| word.starts_with(FORMAT));
         let invitation: Invitation =
             word.and_then(|word| word.parse().ok()).ok_or_else(|| bad(&"the file does not contain a complete invitation"))?;
-        let until = invitation.for_nodes_until().ok_or_else(|| bad(&"the file has an owner's key or invitation, not a node invitation"))?;
+        let until = invitation
+            .for_nodes_until()
+            .ok_or_else(|| bad(&"the file contains an owner's key or an invitation for a guest owner, not an invitation for nodes"))?;
         Ok(Self { invitation: Box::new(invitation), until })
     }
 

@@ -127,7 +127,7 @@ impl Pages {
         let page: Value = client.json(&with_query(&self.path, &query)).await?;
         self.after = page["next"].as_str().map(Into::into);
         if self.after == Some(after) {
-            return Err(CommandError::Failed(format!("{} returned the same page of results twice", client.node)));
+            return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", client.node)));
         }
         Ok(Some(page))
     }

@@ -200,7 +200,7 @@ fn version(status: Result<&Value, &CommandError>) -> Finding {
 fn damage(status: Result<&Value, &CommandError>) -> Finding {
     let number = |name| status.ok().and_then(|status| status["damage"][name].as_u64());
     match (number("missing"), number("found")) {
-        (Some(0), Some(0)) => Finding::fine("payloads", "no damage was found"),
+        (Some(0), Some(0)) => Finding::fine("payloads", "no damaged files were found"),
         (Some(0), Some(found)) => Finding::warning(
             "payloads",
             format!("{found} damaged files were found since the node started; all are repaired or no longer needed"),
@@ -272,14 +272,15 @@ fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &Command
     if let Some(why) = status.ok().and_then(|status| status["refused"].as_str()) {
         let remedy = "data written to this node is not replicated. To rejoin a closed network, restart the node with --join and a new \
                       invitation; if it was expelled, also give it an empty data folder";
-        return Finding::fault("members", format!("other nodes refuse this node: {why}"), remedy);
+        return Finding::fault("members", format!("other nodes reject this node's requests: {why}"), remedy);
     }
     let count = |state: &str| entries(found, "members").filter(|member| member["state"] == state).count();
     let detail = format!("{} alive, {} suspect, {} dead, {} left", count("alive"), count("suspect"), count("dead"), count("left"));
     let overbooked = entries(found, "members").filter(|member| member["overbooked"] == true);
     let overbooked: Vec<&str> = overbooked.filter_map(|member| member["id"].as_str()).collect();
     if !overbooked.is_empty() {
-        let detail = format!("{detail}; more nodes joined with an invitation than it allows: {}", overbooked.join(", "));
+        let detail =
+            format!("{detail}; these nodes joined with an invitation that was used more often than allowed: {}", overbooked.join(", "));
         Finding::warning("members", detail, "if you do not recognise one of these nodes, remove it with `gossip-cdn expel ID`")
     } else if let Some(address) = shared_address(found) {
         let remedy = "give each node its own address with --advertise: only one node is reachable at a shared address";
@@ -294,7 +295,7 @@ fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &Command
         } else {
             open
         };
-        Finding::warning("members", format!("{detail}: the node is alone"), remedy)
+        Finding::warning("members", format!("{detail}: the node has no peers"), remedy)
     } else {
         Finding::fine("members", detail)
     }
@@ -337,7 +338,7 @@ fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &Comma
                       running. If their disks are lost, docs/running.md explains how to create a new message history";
         Finding::fault("messages", detail, remedy)
     } else if alive <= all / 2 {
-        Finding::unknown("messages", format!("{detail}, {suspect} suspect: check again in half a minute"))
+        Finding::unknown("messages", format!("{detail}, {suspect} suspected of being down: check again in half a minute"))
     } else if let Some(other) = entries(history, "apart").next().and_then(Value::as_str) {
         let remedy = "messages are not delivered between the two histories: run `gossip-cdn adopt-history ID` on the nodes of one \
             history to move them to the other";

@@ -198,7 +198,8 @@ impl WantedBlob {
     fn from_listing(blob: &BlobRef, listing: VersionList) -> Result<Self, CommandError> {
         let version = blob.version.unwrap_or(listing.winner);
         let entry = listing.versions.into_iter().find(|entry| entry.version == version);
-        let entry = entry.ok_or_else(|| CommandError::NotFound(format!("{} has no current version {version}", blob.id)))?;
+        let entry =
+            entry.ok_or_else(|| CommandError::NotFound(format!("version {version} of blob {} was replaced or never existed", blob.id)))?;
         if entry.deleted {
             return Err(CommandError::NotFound(format!("{} is deleted; `gossip-cdn versions {}` lists its versions", blob.id, blob.id)));
         }

@@ -105,7 +105,7 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
             break;
         }
         if !moved {
-            return Err(CommandError::Failed(format!("{} returned the same page of results twice", client.node)));
+            return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", client.node)));
         }
     }
     if json {

@@ -91,7 +91,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let answer = post(&connection.admin().await, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
     screen.note(&format!(
-        "Run this command on {place} before {}, with --listen and --data. A node that has joined stays a member until \
+        "Run this command on {place} before {}, adding --listen and --data. A node that has joined stays a member until \
          you expel it. Anyone who has the invitation can join, so send it over a private channel.",
         text_of(&answer, "until")
     ));

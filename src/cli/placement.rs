@@ -94,13 +94,13 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: Drain
 /// Why a drain cannot end without an operator.
 fn obstacle(shown: &Value) -> Option<String> {
     let Some(copies) = text_of(shown, "copies").parse::<u64>().ok().filter(|_| shown["draining"] == true) else {
-        return Some("it was cancelled, or the network now has copies=all".into());
+        return Some("it was cancelled, or the replication factor was changed to copies=all".into());
     };
     let most = number(shown, "copies_elsewhere");
     let fewer = if most > 0 { format!(", or run `gossip-cdn settings copies={most}`") } else { String::new() };
     (most < copies).then(|| {
         format!(
-            "the other nodes can keep only {most} of {copies} copies. Add a node{fewer}. This node rejects uploads until you run \
+            "the other nodes can store only {most} of the {copies} required copies. Add a node{fewer}. This node rejects uploads until you run \
              `gossip-cdn drain --undo`"
         )
     })

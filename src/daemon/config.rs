@@ -248,7 +248,7 @@ impl NodeConfig {
                 rate: within("--scrub-rate", scrub_rate, SCRUB_RATE_LEAST, Size(u64::MAX))?.0,
             },
             cache_bytes: usize::try_from(cache.0)
-                .map_err(|_| ConfigError("--cache is more than this machine can address: use a smaller value".into()))?,
+                .map_err(|_| ConfigError("--cache exceeds this machine's address space: use a smaller value".into()))?,
             workers: workers.map(|workers| within("--workers", workers, 1, WORKERS_MOST)).transpose()?,
             log_format: flags.log_format.or(file.log_format).unwrap_or_default(),
             log: flags.log.or(file.log).unwrap_or_else(|| "info".into()),

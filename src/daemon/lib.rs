@@ -521,7 +521,7 @@ async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String
         let found = spawn_blocking(move || asked.iter().find_map(|authority| towards(authority, listening.is_ipv4()))).await;
         if let Some(ip) = found.map_err(std::io::Error::other)? {
             let address = SocketAddr::new(ip, listening.port());
-            tracing::info!(%address, "listening on all addresses, advertising the one that has a route to the bootstrap node or \
+            tracing::info!(%address, "listening on all interfaces; advertising the address with a route to the bootstrap node or \
                 the local network");
             return Ok(format!("http://{address}"));
         }

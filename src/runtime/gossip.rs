@@ -253,7 +253,9 @@ async fn ask<T: DeserializeOwned>(
     let sending = if is_trusted(caller, context).await? { &context.sending } else { &context.sending_to_guests };
     let pieces = length(&envelope.body).div_ceil(PIECE as u64).clamp(1, PIECES as u64);
     let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
-    let permit = Arc::clone(sending).try_acquire_many_owned(pieces).map_err(|_| errors::busy("this node is sending too many payloads"))?;
+    let permit = Arc::clone(sending)
+        .try_acquire_many_owned(pieces)
+        .map_err(|_| errors::busy("this node has reached its limit of concurrent payload transfers"))?;
     Ok((envelope.body, permit))
 }
 

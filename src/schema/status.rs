@@ -89,9 +89,9 @@ pub struct TransactionResponse {
     pub coordinator: String,
     /// The node's state as a participant (Paxos acceptor).
     pub participant: String,
-    /// The node's state in catching up from other nodes.
+    /// The node's state as a receiver of messages that it missed.
     pub asker: String,
-    /// The node's state in helping other nodes catch up.
+    /// The node's state as a sender of messages that other nodes missed.
     pub sender: String,
     /// How often each protocol event has occurred since the node started.
     pub signals: BTreeMap<String, u64>,

@@ -174,7 +174,7 @@ impl Error {
             Self::UnknownPath => (K::NotFound, "not-found", "There is nothing at this path.".into()),
             Self::UnknownBucket => (K::UnknownBucket, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into()),
             Self::UnknownKey => (K::NotFound, "unknown-key", "This bucket has no file or folder of that name.".into()),
-            Self::UnknownVersion => (K::NotFound, "unknown-version", "That version was replaced, is a deletion, or never existed; /blobs/{id}/versions lists the current versions.".into()),
+            Self::UnknownVersion => (K::NotFound, "unknown-version", "That version was replaced, is a deletion marker, or never existed; /blobs/{id}/versions lists the current versions.".into()),
             Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "No multipart upload with that id exists for \
              this key. It may have been completed or aborted, or expired after a week of inactivity.".into()),
             Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),

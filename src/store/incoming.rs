@@ -66,7 +66,7 @@ pub enum ReceiveError {
     #[error("the transfer ended before all requested data was received")]
     Ended,
     /// The part had stalled, and another transfer fetches the rest of it.
-    #[error("this part of the payload stalled and is now being fetched from another node")]
+    #[error("the transfer of this part of the payload stalled; fetching the part from another node")]
     TakenOver,
     /// The bytes cannot be written here.
     #[error("cannot write the payload to disk: {0}")]

@@ -36,7 +36,9 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
     let addressed = config.advertise.iter().chain(&config.public_url).filter_map(|url| host_of(url));
     let own: Vec<_> = addressed.chain(config.hosts.clone()).map(|name| normal(&name)).collect();
     match config.sites.keys().find(|name| own.contains(name) || *name == "localhost" || name.parse::<Ipv4Addr>().is_ok()) {
-        Some(name) => Err(ConfigError(format!("--host: {name} is a name of the node itself; use a different host name for the bucket"))),
+        Some(name) => {
+            Err(ConfigError(format!("--host: {name} is already used for the node's own API; use a different host name for the bucket")))
+        }
         None => Ok(()),
     }
 }

@@ -32,7 +32,7 @@ pub(crate) async fn delete(
 /// Deletes a blob, using a URL that includes the file name.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name")),
     responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
-        (status = 404, description = "The blob does not exist, or the name in the link is wrong", content_type = "application/problem+json"),
+        (status = 404, description = "The blob does not exist, or the file name in the URL does not match", content_type = "application/problem+json"),
         (status = 410, description = "The blob had already been deleted", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}/{name}")]

@@ -80,7 +80,7 @@ pub(crate) async fn download(
 /// Downloads a blob, using a URL that includes the file name.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), DownloadQuery),
     responses((status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
-        (status = 404, description = "The blob does not exist, or the name in the link is wrong", content_type = "application/problem+json")))]
+        (status = 404, description = "The blob does not exist, or the file name in the URL does not match", content_type = "application/problem+json")))]
 #[route("/blobs/{id}/{name}", method = "GET", method = "HEAD", guard = "names_a_file")]
 pub(crate) async fn download_named(
     request: HttpRequest,

@@ -141,7 +141,7 @@ pub(crate) async fn post(
 /// Creates or replaces a blob.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "The blob was created; it did not exist or had been deleted", body = BlobResponse),
+    responses((status = 201, description = "The blob was created, or recreated after a deletion", body = BlobResponse),
         (status = 200, description = "The existing blob was replaced", body = BlobResponse),
         (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
         (status = 503, description = "Too few nodes are reachable to check the precondition (no quorum); nothing was written", content_type = "application/problem+json"),
@@ -168,7 +168,7 @@ pub(crate) async fn put(
 /// Creates or replaces a blob, and sets its file name from the URL.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses((status = 201, description = "The blob was created; it did not exist or had been deleted", body = BlobResponse),
+    responses((status = 201, description = "The blob was created, or recreated after a deletion", body = BlobResponse),
         (status = 200, description = "The existing blob was replaced", body = BlobResponse),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/blobs/{id}/{name}")]

@@ -41,7 +41,7 @@ async fn answer(request: &HttpRequest, service: &Data<Service>, bucket: &str) ->
         Method::GET | Method::HEAD => {}
         Method::OPTIONS => return Ok(download::allowed()),
         _ => {
-            let why = "This host name only serves a bucket. Send changes to the node's own address.";
+            let why = "This host name serves a bucket read-only. Send write requests to the node's own address.";
             return Err(HttpError(
                 Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", why).header("Allow", "GET, HEAD, OPTIONS"),
             ));

@@ -73,7 +73,7 @@ fn log(event: &Event) {
             "the message history has forked: a member's ordered messages differ from this node's; run `gossip-cdn doctor` for advice"
         ),
         Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; checking whether it is down"),
-        Event::NotTaken(address, why) => tracing::warn!(address, "a peer refuses this node: {why}"),
+        Event::NotTaken(address, why) => tracing::warn!(address, "a peer rejects this node's requests: {why}"),
         Event::Expelled => {
             tracing::error!(
                 "this node was expelled from its closed network: other nodes refuse its requests, and its data is no longer updated"

@@ -24,7 +24,7 @@ impl Registrations {
         }
         match answer {
             Ok(_) => tracing::info!(address, "the bootstrap node is reachable again"),
-            Err(CallError::Refused(why)) => tracing::warn!(address, "the bootstrap node refuses this node: {why}"),
+            Err(CallError::Refused(why)) => tracing::warn!(address, "the bootstrap node rejected this node's registration: {why}"),
             Err(_) => tracing::warn!(address, "the bootstrap node does not answer; continuing without it and retrying in the background"),
         }
         true
