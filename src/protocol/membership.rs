@@ -43,7 +43,7 @@ use self::absent::Absent;
 use self::acquaintance::Acquaintance;
 use self::health::LocalHealth;
 use self::live::Live;
-use self::retry::FIRST_PAUSE;
+use self::retry::INITIAL_BACKOFF;
 use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
 use crate::history::reconfiguration::VOTER_GRACE;
@@ -376,7 +376,7 @@ impl Membership {
             self.trusted.remove(id);
             self.live.remove(id);
             if state != MemberState::Forgotten && !taken {
-                self.absent.enter(id, last_heard, now + FIRST_PAUSE);
+                self.absent.enter(id, last_heard, now + INITIAL_BACKOFF);
             }
         }
         if before != Some(hash) {

@@ -36,7 +36,7 @@ use rand::rngs::ChaCha8Rng;
 use self::membership::ending;
 use crate::cas::Cas;
 use crate::history::conflict::Conflict;
-use crate::history::replica::{Asked, Replica};
+use crate::history::replica::{HistoryPurpose, Replica};
 use crate::io::{
     AdoptError, CallError, Command, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, Refusal, Reply,
     SayError, WriteError, Written,
@@ -142,8 +142,8 @@ enum Purpose {
     Acks(NodeId),
     Grants(NodeId),
     Holds(NodeId, ClientCall),
-    Placement(NodeId, crate::placement::Asked),
-    History(NodeId, Asked),
+    Placement(NodeId, crate::placement::PlacementPurpose),
+    History(NodeId, HistoryPurpose),
     Introduction(String, Option<ClientCall>),
     /// The second direct call of a probe.
     Probe(NodeId),
@@ -217,7 +217,7 @@ pub struct Node<S> {
     /// The oldest first.
     visibility_waits: Vec<sync::VisibilityWait>,
     /// Failed calls about the history that the replica has not heard of yet.
-    unanswered: Vec<(NodeId, Asked)>,
+    unanswered: Vec<(NodeId, HistoryPurpose)>,
     uniqueness: Uniqueness,
     /// Why this core gives up its identity. It ends as soon as all its persists are on disk.
     renounced: Option<Conflict>,

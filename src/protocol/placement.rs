@@ -69,7 +69,7 @@ pub(crate) struct Context<'a, S> {
 /// What [`Placement`] asks its node to do.
 pub(crate) enum Effect {
     /// Call that peer, and report the result with [`Placement::on_answer`].
-    Call(Target, Request, NodeId, Asked),
+    Call(Target, Request, NodeId, PlacementPurpose),
     /// Make this durable, and report it with [`Placement::on_persisted`]. Acks may then be due for that record.
     Persist(Persist, Option<RecordKey>),
     Answer(PeerCall, Answer),
@@ -82,7 +82,7 @@ pub(crate) enum Effect {
 
 /// The purpose of a call. The node hands it back with the result.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Asked {
+pub(crate) enum PlacementPurpose {
     Layout,
     /// For that client, or for a repair round.
     ReplicaCount(Option<ClientCall>),
@@ -111,14 +111,14 @@ impl<S> Context<'_, S> {
     }
 
     /// Calls a peer. Returns false if its address is unknown.
-    fn call(&mut self, peer: NodeId, request: Request, asked: Asked) -> bool {
+    fn call(&mut self, peer: NodeId, request: Request, purpose: PlacementPurpose) -> bool {
         let Some(target) = self.members.target(peer) else { return false };
-        self.effects.push(Effect::Call(target, request, peer, asked));
+        self.effects.push(Effect::Call(target, request, peer, purpose));
         true
     }
 }
 
-impl Asked {
+impl PlacementPurpose {
     /// Whether the answer is of the kind that this call expects.
     pub(crate) fn expects(self, answer: &Answer) -> bool {
         matches!((self, answer), (Self::Layout, Answer::Layout(_)) | (Self::ReplicaCount(_) | Self::Handoff(_), Answer::Keeps(_)))
@@ -278,16 +278,16 @@ impl Placement {
     }
 
     /// A call has ended; `answer` is `None` if it failed.
-    pub(crate) fn on_answer(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, asked: Asked, answer: Option<Answer>) {
+    pub(crate) fn on_answer(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, purpose: PlacementPurpose, answer: Option<Answer>) {
         let keeps = match answer {
             Some(Answer::Layout(theirs)) => return self.merge_layout(cx, peer, theirs),
             Some(Answer::Keeps(keeps)) => Some(keeps),
             Some(_) | None => None,
         };
-        match asked {
-            Asked::Layout => {}
-            Asked::ReplicaCount(client) => self.on_counted(peer, client, keeps),
-            Asked::Handoff(number) => self.handoff.on_answer(peer, number, keeps.unwrap_or_default()),
+        match purpose {
+            PlacementPurpose::Layout => {}
+            PlacementPurpose::ReplicaCount(client) => self.on_counted(peer, client, keeps),
+            PlacementPurpose::Handoff(number) => self.handoff.on_answer(peer, number, keeps.unwrap_or_default()),
         }
     }
 

@@ -25,10 +25,10 @@ use crate::model::time::Instant;
 /// How long a session waits for nodes to say how far they are.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node waits after its first session without a majority. The wait doubles with each further one in a row,
-/// up to [`LONGEST_PAUSE`].
-const PAUSE: Duration = Duration::from_millis(100);
+/// up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest such wait.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// After this many exchanges in a row in which the same node's history differs, all origins are compared.
 const STRIKES: u32 = 3;
 
@@ -226,7 +226,7 @@ impl Asking {
         if epoch.is_majority(&answered) && self.general_at.is_none() {
             (self.synchronised, self.pause) = (true, Duration::ZERO);
         } else {
-            self.pause = (self.pause * 2).clamp(PAUSE, LONGEST_PAUSE);
+            self.pause = (self.pause * 2).clamp(INITIAL_BACKOFF, MAX_BACKOFF);
             self.general_at = Some(now + self.pause);
         }
     }

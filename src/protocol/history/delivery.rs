@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::history::causal::Causal;
 use crate::history::disk::{HistoryChange, Order, Place, Remembered};
 use crate::history::message::{Message, MessageId};
-use crate::history::ordered::{Batch, takes_its_place};
+use crate::history::ordered::{Batch, advance_if_next};
 use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
 use crate::planted::{Bug, is_planted};
@@ -84,7 +84,7 @@ impl Delivery {
         let (mut changes, mut places) = (Vec::new(), Vec::new());
         for message in batch.messages() {
             let again = self.is_delivered(message.id) && is_planted(Bug::DeliveredTwice);
-            if !takes_its_place(&mut self.ordered, message) && !again {
+            if !advance_if_next(&mut self.ordered, message) && !again {
                 continue;
             }
             self.number += 1;

@@ -44,7 +44,7 @@ pub enum Channel {
 }
 
 impl Channel {
-    fn news(self) -> char {
+    fn letter(self) -> char {
         match self {
             Self::Causal => 'c',
             Self::Ordered => 'o',
@@ -65,7 +65,7 @@ pub struct MessageId {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}.{}", self.channel.news(), self.sequence, self.origin)
+        write!(f, "{}{}.{}", self.channel.letter(), self.sequence, self.origin)
     }
 }
 

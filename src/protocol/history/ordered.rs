@@ -19,12 +19,12 @@
 //!    the reported batch with the highest ballot, or its own batch if no batch was reported.
 //! 4. A voter's answers depend only on ballot numbers, never on its other activities, such as catching up.
 //! 5. A message has one position in the order. If a later batch repeats it, every node skips the duplicate
-//!    ([`takes_its_place`]).
+//!    ([`advance_if_next`]).
 //! 6. A new coordinator proposes nothing until it has caught up: it must have every decided slot known to the voters
 //!    that confirmed its ballot.
-//! 7. A Commit is piggybacked on the next Update, or sent alone if no Update follows within [`COMPANY`].
-//! 8. A voter takes over as coordinator when [`ALONE`] consecutive slots contain only messages from its own clients.
-//!    This saves forwarding each message to another node.
+//! 7. A Commit is piggybacked on the next Update, or sent alone if no Update follows within [`COMMIT_DELAY`].
+//! 8. A voter takes over as coordinator when [`TAKEOVER_SLOTS`] consecutive slots contain only messages from its own
+//!    clients. This saves forwarding each message to another node.
 //! 9. A slot with an accepted batch is eventually decided, even if the coordinator fails and no other message is
 //!    waiting: a voter that hears nothing more about the batch starts a new ballot.
 //!
@@ -43,7 +43,7 @@ use coordinating::{Coordinator, Phase};
 use forwarded::Forwarded;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
-pub use steps::{Accepted, Ballot, Batch, Entry, Step, Vote, takes_its_place};
+pub use steps::{Accepted, Ballot, Batch, Entry, Step, Vote, advance_if_next};
 
 use crate::history::disk::{HistoryChange, Remembered};
 use crate::history::epoch::Epoch;
@@ -67,14 +67,14 @@ pub const MAX_AHEAD: usize = 64;
 /// jitter and doubles with each failed ballot. It is at least twice as long as a step of the last transaction took, to
 /// suit distant nodes and slow disks. A coordinator waits twice as long for a majority before it rolls back. A message
 /// that was handed over and still waits is handed over again after this time.
-pub const SILENCE: Duration = Duration::from_secs(1);
+pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest such timeout.
-pub const LONGEST_SILENCE: Duration = Duration::from_secs(16);
+pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(16);
 /// How long a Commit waits for an Update to go along with: longer than one client takes from one message to the next.
-pub const COMPANY: Duration = Duration::from_millis(5);
+pub const COMMIT_DELAY: Duration = Duration::from_millis(5);
 /// A voter whose messages are the only ones in this many slots in a row becomes the coordinator, so that it does not
 /// have to hand them over any more.
-pub const ALONE: u32 = 16;
+pub const TAKEOVER_SLOTS: u32 = 16;
 /// If a participant hears nothing of its transaction for this long, the transaction is over for it. A rollback takes
 /// less time to arrive.
 pub const PARTICIPATION: Duration = Duration::from_secs(4);
@@ -158,7 +158,7 @@ pub struct Ordered {
     /// Whether this node starts no ballot, because it does not know yet whether it remembers all its votes.
     silent: bool,
     /// How many slots in a row that this node voted on had messages, all of them its own.
-    alone: u32,
+    own_slots: u32,
     disk: VecDeque<Vec<AfterOrdered>>,
 }
 
@@ -183,7 +183,7 @@ impl Ordered {
             coordinator: None,
             followed: None,
             heard: now,
-            silence: SILENCE,
+            silence: ELECTION_TIMEOUT,
             step: Duration::ZERO,
             ballot_at: None,
             hand_over_at: None,
@@ -193,7 +193,7 @@ impl Ordered {
             transaction: Transaction::new(now),
             votes: BTreeMap::new(),
             silent: false,
-            alone: 0,
+            own_slots: 0,
             disk: VecDeque::new(),
         }
     }
@@ -352,7 +352,7 @@ impl Ordered {
         self.transaction.on_signal(Signal::CommitReceived, now);
         self.participates_until = None;
         if batch.messages().any(|message| message.id.origin != self.me) {
-            self.alone = 0;
+            self.own_slots = 0;
         }
         self.record(slot, batch, out);
     }
@@ -363,10 +363,10 @@ impl Ordered {
         if self.has_accepted_durably(slot, &batch) {
             self.foreseen = slot;
         }
-        self.silence = (std::mem::take(&mut self.step) * 2).clamp(SILENCE, LONGEST_SILENCE);
+        self.silence = (std::mem::take(&mut self.step) * 2).clamp(ELECTION_TIMEOUT, MAX_ELECTION_TIMEOUT);
         self.accepted.retain(|accepted, _| *accepted > slot);
         for message in batch.messages().filter(|_| !is_planted(Bug::DeliveredTwice)) {
-            takes_its_place(&mut self.ordered, message);
+            advance_if_next(&mut self.ordered, message);
             self.forget_ordered(message.id.origin);
         }
         if let Some(next) = batch.next_epoch(&self.epoch) {
@@ -429,7 +429,7 @@ impl Ordered {
     /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this
     /// node waits no longer than usual between its ballots.
     pub fn on_minority(&mut self) {
-        self.silence = SILENCE;
+        self.silence = ELECTION_TIMEOUT;
     }
 
     /// Does what is due: rolls back a ballot without a majority, starts a ballot if there is no coordinator, and hands
@@ -479,9 +479,9 @@ impl Ordered {
     }
 
     /// Hands over the messages that were not handed over lately, as many as fit. The next call waits for the answer, or
-    /// for [`SILENCE`].
+    /// for [`ELECTION_TIMEOUT`].
     fn hand_over(&mut self, now: Instant, rng: &mut ChaCha8Rng, out: &mut Vec<OrderedEffect>) {
-        self.hand_over_at = Some(now + SILENCE);
+        self.hand_over_at = Some(now + ELECTION_TIMEOUT);
         let others = self.epoch.others(self.me);
         let to = self.followed.map(|ballot| ballot.node).filter(|node| *node != self.me);
         // A node that does not know the coordinator picks any voter. That one knows the coordinator or will start a
@@ -494,7 +494,7 @@ impl Ordered {
             before <= BATCH_BUDGET
         };
         let due = |message: &&Message| {
-            self.forwarded.goes_on(message.id) && self.handed.get(&message.id).is_none_or(|at| now.since(*at) >= SILENCE)
+            self.forwarded.goes_on(message.id) && self.handed.get(&message.id).is_none_or(|at| now.since(*at) >= ELECTION_TIMEOUT)
         };
         let messages: Vec<Message> = self.waiting.values().filter(due).take(MAX_BATCH).take_while(fits).cloned().collect();
         if messages.is_empty() {

@@ -133,7 +133,7 @@ pub enum Full {
 
 /// What a call was about. The caller returns it with the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
+pub enum HistoryPurpose {
     /// Messages and slots from the send queue.
     News,
     /// A coordinator's step.
@@ -158,7 +158,7 @@ pub enum Effect {
     /// Make these changes durable together. Report that with [`Replica::on_persisted`], in the same order.
     Persist(Vec<HistoryChange>),
     /// Call that node. Report the answer with [`Replica::on_answer`].
-    Call(NodeId, HistoryCall, Asked),
+    Call(NodeId, HistoryCall, HistoryPurpose),
     /// Answer a peer.
     Answer(PeerCall, HistoryAnswer),
     /// A client's message is durable.
@@ -239,7 +239,7 @@ impl Replica {
         let epoch = remembered.epoch.clone().or_else(|| remembered.founding.map(|founding| founding.epoch())).unwrap_or_default();
         let mut ordered = remembered.ordered.clone();
         for message in decided.iter().flat_map(|(_, batch)| batch.messages()) {
-            ordered::takes_its_place(&mut ordered, message);
+            ordered::advance_if_next(&mut ordered, message);
         }
         let owner = fence::owner(me, &remembered);
         let (speech, kept) = Speech::new(me, &remembered);
@@ -504,9 +504,9 @@ impl Replica {
         self.advance(world, out);
     }
 
-    fn ask(&self, node: NodeId, ask: Ask, asked: Asked, out: &mut Vec<Effect>) {
+    fn ask(&self, node: NodeId, ask: Ask, purpose: HistoryPurpose, out: &mut Vec<Effect>) {
         if let Some(founding) = self.founding {
-            out.push(Effect::Call(node, HistoryCall { history: founding.id, ask }, asked));
+            out.push(Effect::Call(node, HistoryCall { history: founding.id, ask }, purpose));
         }
     }
 
@@ -530,7 +530,7 @@ impl Replica {
         self.end_silence(world, out);
         if self.founding.is_some() {
             for (node, news) in self.send_queue.due() {
-                self.ask(node, Ask::Tell(news), Asked::News, out);
+                self.ask(node, Ask::Tell(news), HistoryPurpose::News, out);
             }
         }
     }

@@ -2,7 +2,7 @@
 //! heal.
 //!
 //! 1. At most one absent member is tried per `TRY_INTERVAL` (one second).
-//! 2. Each absent member has its own backoff, which grows up to [`super::retry::LONGEST_PAUSE`].
+//! 2. Each absent member has its own backoff, which grows up to [`super::retry::MAX_BACKOFF`].
 //! 3. Among the members whose backoff has expired, the member that was heard most recently is tried first. Every fourth
 //!    attempt instead goes to the member that has waited longest, so that no member is starved.
 

@@ -5,8 +5,8 @@
 //! it takes. The price is added to the guest's debt, and the debt shrinks by one second per second. So a guest gets
 //! about a quarter of the protocol core's time, however many nodes it has.
 //!
-//! 1. At a debt of [`PAUSED`], this node stops requesting records from the guest.
-//! 2. At a debt of [`REFUSED`], this node refuses the guest's requests as busy.
+//! 1. At a debt of [`PAUSE_THRESHOLD`], this node stops requesting records from the guest.
+//! 2. At a debt of [`REFUSAL_THRESHOLD`], this node refuses the guest's requests as busy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,9 +23,9 @@ pub(crate) const CLAIM: Duration = Duration::from_millis(5);
 /// The price of making this node refute its death, which every member then has to learn.
 pub(crate) const REFUTATION: Duration = Duration::from_secs(1);
 /// See the module.
-pub(crate) const PAUSED: Duration = Duration::from_secs(1);
+pub(crate) const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// See the module.
-pub(crate) const REFUSED: Duration = Duration::from_secs(2);
+pub(crate) const REFUSAL_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The price of answering a request.
 pub(crate) fn of_request(request: &Request) -> Duration {
@@ -36,7 +36,7 @@ pub(crate) fn of_request(request: &Request) -> Duration {
 
 /// The price of reading copies that a guest wants to leave: a second for 256 MiB, but so little that it is still heard.
 pub(crate) fn of_reading(bytes: u64) -> Duration {
-    Duration::from_micros(bytes >> 8).min(PAUSED)
+    Duration::from_micros(bytes >> 8).min(PAUSE_THRESHOLD)
 }
 
 /// When each guest will have no debt any more. Only the founder can add to the guests.

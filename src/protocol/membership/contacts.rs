@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::rngs::ChaCha8Rng;
 
-use super::retry::{FIRST_PAUSE, Retry};
+use super::retry::{INITIAL_BACKOFF, Retry};
 use crate::model::time::Instant;
 
 /// How often a node renews its registration with a bootstrap node that answers.
@@ -69,7 +69,7 @@ impl Contacts {
         for contact in self.bootstraps.iter_mut().filter(|contact| contact.address == address) {
             (contact.calling, contact.registered) = (false, Some(answered));
             if answered {
-                contact.retry = Retry { at: now + RENEWAL, pause: FIRST_PAUSE };
+                contact.retry = Retry { at: now + RENEWAL, pause: INITIAL_BACKOFF };
             } else {
                 contact.retry.back_off(now, rng);
             }
@@ -122,7 +122,7 @@ fn due(contacts: &mut [Contact], now: Instant) -> Vec<String> {
 mod tests {
     use rand::SeedableRng;
 
-    use super::super::retry::LONGEST_PAUSE;
+    use super::super::retry::MAX_BACKOFF;
     use super::*;
 
     const SECOND: u64 = 1_000_000;
@@ -155,6 +155,6 @@ mod tests {
         contacts.due_bootstraps(now);
         contacts.on_join_ended("http://b", false, now, &mut rng);
         let pause = contacts.deadline().expect("tried for ever").since(last);
-        assert!(pause <= LONGEST_PAUSE && pause >= LONGEST_PAUSE * 4 / 5, "{pause:?}");
+        assert!(pause <= MAX_BACKOFF && pause >= MAX_BACKOFF * 4 / 5, "{pause:?}");
     }
 }

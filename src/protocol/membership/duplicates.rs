@@ -14,10 +14,10 @@
 //!    restarted at another address.
 //! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most
 //!    once.
-//! 4. A node accepts evidence of a duplicate only shortly after startup: until [`DOUBT`] has passed since a peer first
-//!    answered it. After that, it refutes a conflicting claim with a higher incarnation. So of two nodes with one key,
-//!    the node that started last replaces its key. In an open network nothing is signed, so a malicious peer can make a
-//!    node that has just started replace its key.
+//! 4. A node accepts evidence of a duplicate only shortly after startup: until [`DETECTION_WINDOW`] has passed since a
+//!    peer first answered it. After that, it refutes a conflicting claim with a higher incarnation. So of two nodes
+//!    with one key, the node that started last replaces its key. In an open network nothing is signed, so a malicious
+//!    peer can make a node that has just started replace its key.
 //! 5. A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
 //!    peers claim.
 
@@ -31,7 +31,7 @@ use crate::model::time::Instant;
 
 /// How long a node believes what others say of its past, counted from the first answer of another node. This is long
 /// enough to compare members, records and messages with some of them.
-pub const DOUBT: Duration = Duration::from_secs(60);
+pub const DETECTION_WINDOW: Duration = Duration::from_secs(60);
 
 /// Decides whether this node is alone with its key.
 #[derive(Debug, Clone, Copy)]
@@ -55,7 +55,7 @@ impl Uniqueness {
 
     /// Another node answered.
     pub fn on_met(&mut self, now: Instant) {
-        self.doubts_until.get_or_insert(now + DOUBT);
+        self.doubts_until.get_or_insert(now + DETECTION_WINDOW);
     }
 
     /// Whether this node believes what others say of its past.
@@ -154,8 +154,8 @@ mod tests {
         let (mut uniqueness, met) = (Uniqueness::new(1), Instant(3_600_000_000));
         assert!(believes(&uniqueness, met), "it was alone");
         uniqueness.on_met(met);
-        uniqueness.on_met(met + DOUBT);
-        assert!(believes(&uniqueness, Instant(met.0 + 59_000_000)) && !believes(&uniqueness, met + DOUBT));
+        uniqueness.on_met(met + DETECTION_WINDOW);
+        assert!(believes(&uniqueness, Instant(met.0 + 59_000_000)) && !believes(&uniqueness, met + DETECTION_WINDOW));
         let mut renewed = Uniqueness::new(1);
         renewed.be_sure();
         assert!(!believes(&renewed, Instant(0)));

@@ -5,8 +5,8 @@
 //! membership claim: the sender's address, incarnation number and state. This module tracks which neighbours are
 //! sending heartbeats and which have stopped.
 //!
-//! 1. If a member's heartbeats stop for `SILENCE`, this node **doubts** the member. Unlike a SWIM suspicion, a doubt is
-//!    not gossiped. The node calls the member immediately, and spreads a suspicion only if that probe fails.
+//! 1. If a member's heartbeats stop for `HEARTBEAT_TIMEOUT`, this node **doubts** the member. Unlike a SWIM suspicion,
+//!    a doubt is not gossiped. The node calls the member immediately, and spreads a suspicion only if that probe fails.
 //! 2. A doubt ends with any message from the member, or when the failure detector reaches a verdict. A member that
 //!    answers calls but sends no heartbeats is doubted once, and monitored again from its next heartbeat.
 //! 3. If this node's own heartbeat is late, it resets the timers of all neighbours instead of doubting them. As
@@ -24,7 +24,7 @@ use crate::model::time::Instant;
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// How long a neighbour may be silent. Four heartbeats in a row may be lost. The fifth would be due 20 ms later, so the
 /// node notices silence within half a second, delays of timers included.
-pub const SILENCE: Duration = Duration::from_millis(480);
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(480);
 /// If this node's own heartbeat is later than this, this node is slow, and others may not be silent at all.
 const LATE: Duration = Duration::from_millis(200);
 /// Most neighbours watched: the stated size is 50 nodes on a segment, plus some room.
@@ -34,7 +34,7 @@ pub const MAX_NEIGHBOURS: usize = 64;
 #[derive(Debug, Clone, Copy)]
 struct Neighbour {
     heard: Instant,
-    /// Whether it has been silent for [`SILENCE`] and nothing else was heard of it since.
+    /// Whether it has been silent for [`HEARTBEAT_TIMEOUT`] and nothing else was heard of it since.
     silent: bool,
 }
 
@@ -98,7 +98,7 @@ impl Lan {
             }
         }
         self.neighbours.retain(|id, neighbour| {
-            if !neighbour.silent && neighbour.heard + SILENCE <= now {
+            if !neighbour.silent && neighbour.heard + HEARTBEAT_TIMEOUT <= now {
                 neighbour.silent = true;
                 if is_alive(*id) {
                     due.silent.push(*id);
@@ -112,7 +112,7 @@ impl Lan {
     /// The next time at which [`Self::on_deadline`] has work.
     pub fn deadline(&self) -> Instant {
         let watched = self.neighbours.values().filter(|neighbour| !neighbour.silent);
-        watched.map(|neighbour| neighbour.heard + SILENCE).fold(self.next_beat, Instant::min)
+        watched.map(|neighbour| neighbour.heard + HEARTBEAT_TIMEOUT).fold(self.next_beat, Instant::min)
     }
 
     /// Asserts what must hold at all times.

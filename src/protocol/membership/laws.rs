@@ -127,14 +127,14 @@ proptest! {
     }
 
     #[test]
-    fn a_word_more_never_gives_a_suspect_more_time(live in 0..10_usize, stretch in 1..9_u32, by in proptest::collection::vec(1..9_u8, 0..12)) {
-        let mut suspected = Suspected::new(id(1), live, stretch, Instant(0));
+    fn a_word_more_never_gives_a_suspect_more_time(live in 0..10_usize, multiplier in 1..9_u32, by in proptest::collection::vec(1..9_u8, 0..12)) {
+        let mut suspected = Suspected::new(id(1), live, multiplier, Instant(0));
         let (mut ends, mut names) = (suspected.ends(), BTreeSet::from([1]));
-        prop_assert!(ends.since(Instant(0)) <= LONGEST_SUSPICION * stretch);
+        prop_assert!(ends.since(Instant(0)) <= LONGEST_SUSPICION * multiplier);
         for n in by {
             let counts = names.len() <= CONFIRMATIONS && names.insert(n);
             prop_assert_eq!(suspected.confirm(id(n)), counts);
-            prop_assert!(suspected.ends() <= ends && suspected.ends().since(Instant(0)) >= SHORTEST_SUSPICION * stretch);
+            prop_assert!(suspected.ends() <= ends && suspected.ends().since(Instant(0)) >= SHORTEST_SUSPICION * multiplier);
             ends = suspected.ends();
         }
     }

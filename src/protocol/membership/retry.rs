@@ -8,9 +8,9 @@ use rand::rngs::ChaCha8Rng;
 use crate::model::time::Instant;
 
 /// Longest pause between two tries of the same dead member, and of a silent bootstrap node.
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(45);
+pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(45);
 /// First pause between two tries.
-pub(super) const FIRST_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The next try, and how long the pause after it is.
 #[derive(Debug, Clone, Copy)]
@@ -21,12 +21,12 @@ pub(super) struct Retry {
 
 impl Retry {
     pub(super) fn starting(at: Instant) -> Self {
-        Self { at, pause: FIRST_PAUSE }
+        Self { at, pause: INITIAL_BACKOFF }
     }
 
     /// Shortens the pause by up to a fifth, so that nodes that fell silent together are not tried in step for ever.
     pub(super) fn back_off(&mut self, now: Instant, rng: &mut ChaCha8Rng) {
         self.at = now + self.pause * rng.random_range(800..=1000_u32) / 1000;
-        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+        self.pause = (self.pause * 2).min(MAX_BACKOFF);
     }
 }

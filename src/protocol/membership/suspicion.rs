@@ -40,13 +40,13 @@ pub(super) struct Suspected {
     /// K for this suspicion.
     wanted: usize,
     /// The factor by which this node's own strain extends the time.
-    stretch: u32,
+    multiplier: u32,
 }
 
 impl Suspected {
     /// Raised by `by`, in a network with so many live members, this node and the suspect included.
-    pub(super) fn new(by: NodeId, live: usize, stretch: u32, now: Instant) -> Self {
-        Self { since: now, by: BTreeSet::from([by]), wanted: live.saturating_sub(2).min(CONFIRMATIONS), stretch }
+    pub(super) fn new(by: NodeId, live: usize, multiplier: u32, now: Instant) -> Self {
+        Self { since: now, by: BTreeSet::from([by]), wanted: live.saturating_sub(2).min(CONFIRMATIONS), multiplier }
     }
 
     /// Another node suspects the member too; returns whether that is a new confirmation that counts.
@@ -64,7 +64,7 @@ impl Suspected {
         let counted = self.by.len().saturating_sub(1).min(CONFIRMATIONS);
         let shrinkage = SHRINKAGE.get(self.wanted).and_then(|row| row.get(counted)).copied().unwrap_or(0);
         let span = LONGEST_SUSPICION - (LONGEST_SUSPICION - SHORTEST_SUSPICION) * shrinkage / 1000;
-        self.since + span * self.stretch
+        self.since + span * self.multiplier
     }
 
     /// Makes the suspicion end no sooner than `until`.
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn strain_stretches_it() {
+    fn the_local_health_multiplier_extends_the_timeout() {
         assert_eq!(Suspected::new(node(0), 1000, 8, Instant(0)).ends().0, 96 * SECOND);
     }
 }

@@ -4,11 +4,11 @@
 //! forged membership message could make the whole network flood a victim's address. An address is unverified until the
 //! member that is said to be there has answered at it, or until a trusted member has signed it as its own.
 //!
-//! 1. An unverified address may receive a burst of [`MOST_CALLS`] calls, and then one call per [`PAUSE`]. The limit
-//!    applies to the address, whichever peer asks for the call and whichever node id it gives. Calls never stop
+//! 1. An unverified address may receive a burst of [`MAX_BURST`] calls, and then one call per [`CALL_INTERVAL`]. The
+//!    limit applies to the address, whichever peer asks for the call and whichever node id it gives. Calls never stop
 //!    completely, so a node that starts late or returns is still found soon.
-//! 2. At most [`MOST_ADDRESSES`] different unverified addresses are called per `SPAN` (one minute). At the end of each
-//!    `SPAN`, the counts of both limits are reset.
+//! 2. At most [`MAX_ADDRESSES`] different unverified addresses are called per `WINDOW` (one minute). At the end of each
+//!    `WINDOW`, the counts of both limits are reset.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use std::time::Duration;
 use crate::model::time::Instant;
 
 /// The time over which addresses are counted.
-const SPAN: Duration = Duration::from_secs(60);
+const WINDOW: Duration = Duration::from_secs(60);
 /// Most calls to one address at once. More than one, because some of the first calls to a newcomer may get lost.
-const MOST_CALLS: u64 = 3;
+const MAX_BURST: u64 = 3;
 /// The time between two further calls to one address.
-const PAUSE: Duration = Duration::from_secs(5);
+const CALL_INTERVAL: Duration = Duration::from_secs(5);
 /// Most different addresses. If more nodes than this start a network at once, it takes some minutes until all have met.
-const MOST_ADDRESSES: usize = 128;
+const MAX_ADDRESSES: usize = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Unproven {
@@ -36,7 +36,7 @@ impl Unproven {
     /// Time has passed.
     pub(super) fn pass(&mut self, now: Instant) {
         self.now = now;
-        if now.since(self.since) >= SPAN {
+        if now.since(self.since) >= WINDOW {
             self.calls.clear();
             self.since = now;
         }
@@ -44,11 +44,11 @@ impl Unproven {
 
     /// Whether one more call may go there. If so, the call is counted.
     pub(super) fn admits(&mut self, address: &str) -> bool {
-        if self.calls.len() >= MOST_ADDRESSES && !self.calls.contains_key(address) {
+        if self.calls.len() >= MAX_ADDRESSES && !self.calls.contains_key(address) {
             return false;
         }
         let (first, calls) = self.calls.entry(address.to_owned()).or_insert((self.now, 0));
-        let admitted = *calls < MOST_CALLS + self.now.since(*first).as_secs() / PAUSE.as_secs();
+        let admitted = *calls < MAX_BURST + self.now.since(*first).as_secs() / CALL_INTERVAL.as_secs();
         *calls += u64::from(admitted);
         admitted
     }
@@ -70,6 +70,6 @@ mod tests {
         unproven.pass(Instant(60_000_000));
         assert_eq!(admitted(&mut unproven, "http://a"), 3);
         let others = (0..10_000).filter(|n| unproven.admits(&format!("http://{n}"))).count();
-        assert_eq!(others, MOST_ADDRESSES - 1);
+        assert_eq!(others, MAX_ADDRESSES - 1);
     }
 }

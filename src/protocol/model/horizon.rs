@@ -6,7 +6,7 @@
 //!
 //! 1. Incarnations, ballots, slots, messages and records are numbered one at a time, so no valid number can exceed the
 //!    number of microseconds since 1970.
-//! 2. A stamp may be at most [`AHEAD`] in the future.
+//! 2. A stamp may be at most [`MAX_FUTURE`] in the future.
 //! 3. The horizon advances with the clock. Whatever number a malicious peer sends, a greater one is valid a moment
 //!    later.
 //! 4. The sum of a few numbers within the horizon fits in 64 bits.
@@ -18,7 +18,7 @@ use crate::model::time::WallTime;
 
 /// How many milliseconds a stamp may lie in the future: a hundred years. Clocks that were never set show 2099 or 2106
 /// at worst, and their writes must reach the other nodes too.
-pub const AHEAD: u64 = 100 * 365 * 86_400_000;
+pub const MAX_FUTURE: u64 = 100 * 365 * 86_400_000;
 /// A count that lies within every horizon, and that no honest node reaches. A node takes no greater one from another
 /// owner: if it passed that on, nodes with slower clocks would refuse its whole message.
 pub(crate) const MODEST: u64 = 1 << 48;
@@ -41,7 +41,7 @@ impl Horizon {
     /// The horizon when the local clock shows `wall`.
     pub fn at(wall: WallTime) -> Self {
         let wall = wall.clamp(EARLIEST, Stamp::END.wall());
-        Self { count: wall.0 * 1000, stamp: Stamp::at(WallTime(wall.0 + AHEAD)) }
+        Self { count: wall.0 * 1000, stamp: Stamp::at(WallTime(wall.0 + MAX_FUTURE)) }
     }
 
     /// Checks numbers that count things which happen one after the other.
@@ -57,7 +57,7 @@ impl Horizon {
 
     /// Whether a stamp lies so far within it that other nodes take it too, whatever their clocks say.
     pub(crate) fn reaches_easily(self, stamp: Stamp) -> bool {
-        stamp.wall().0 + AHEAD / 2 <= self.stamp.wall().0
+        stamp.wall().0 + MAX_FUTURE / 2 <= self.stamp.wall().0
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::history::disk::{Founding, HistoryChange};
 use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
-use crate::history::replica::{Asked, Effect, Replica, World};
+use crate::history::replica::{Effect, HistoryPurpose, Replica, World};
 use crate::history::rpc::{Ask, Head, HistoryAnswer, HistoryCall};
 use crate::io::{AdoptError, Event, HistoryStatus, Outbox, Output, Persist, Refusal, Reply, Said, Say, SayError, Standing};
 use crate::model::calls::{ClientCall, PeerCall, PersistId};
@@ -30,7 +30,7 @@ const SILENCE: Duration = Duration::from_secs(12);
 /// A node that is about to stop spends at most this long on giving up its vote.
 const RETIREMENT: Duration = Duration::from_secs(3);
 /// How long a node that is to found a history waits to meet nodes that can vote with it.
-const COMPANY: Duration = Duration::from_secs(2);
+const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 /// Most messages of clients that are held until the node has joined a history, which takes moments.
 const MAX_HELD: usize = 256;
 /// Most other histories that a node remembers, to adopt one later.
@@ -77,7 +77,7 @@ pub(super) struct HistoryClients {
 impl HistoryClients {
     /// `founds` says whether this node is to found a history, and `alone` whether it knows no way to another node.
     pub(super) fn new(founds: bool, alone: bool, now: Instant) -> Self {
-        let founds = founds.then_some(if alone { now } else { now + COMPANY });
+        let founds = founds.then_some(if alone { now } else { now + FOUNDING_DELAY });
         Self { founds, heard: now, ..Self::default() }
     }
 
@@ -317,7 +317,7 @@ impl<S: Store> Node<S> {
         self.with_history(now, out, |replica, world, out| replica.on_call(world, from, call, said, out))
     }
 
-    pub(super) fn on_history_answer(&mut self, now: Now, from: NodeId, asked: Asked, answer: HistoryAnswer, out: &mut Outbox) {
+    pub(super) fn on_history_answer(&mut self, now: Now, from: NodeId, asked: HistoryPurpose, answer: HistoryAnswer, out: &mut Outbox) {
         let answer = if self.is_reader(from) {
             self.history.answer_of_reader(answer)
         } else if self.is_contradicted_by_history(now, self.history.contradicted_by_answer(&answer)) {
@@ -362,7 +362,7 @@ impl<S: Store> Node<S> {
     /// A bootstrap node names this node the founder.
     pub(super) fn on_named(&mut self, now: Instant) {
         if self.membership.me().may_vote() {
-            self.history_clients.found_at(now + COMPANY);
+            self.history_clients.found_at(now + FOUNDING_DELAY);
         }
     }
 

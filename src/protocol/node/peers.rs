@@ -67,9 +67,9 @@ impl<S: Store> Node<S> {
             Request::Sketches(sketches) => Answer::Sketches(sketches_of(&sketches, &self.records)?),
             Request::Items(items) => Answer::Items(items_of(&items, &self.records)?),
             Request::Records(records) => Answer::Records(self.on_records(now, from, records, out)?),
-            Request::Snapshot(stretch) => {
+            Request::Snapshot(range) => {
                 self.counters.snapshot_pages_served += 1;
-                Answer::Snapshot(page_of(&stretch, &self.records)?)
+                Answer::Snapshot(page_of(&range, &self.records)?)
             }
             Request::Members(MembersRequest { members, full }) => {
                 self.merge_members(now, from, members, out);
@@ -102,7 +102,7 @@ impl<S: Store> Node<S> {
     /// A peer that compares records with this node's, or takes them, needs a place. While this node takes a snapshot,
     /// it gets all records from it and reconciles with no peer. A guest that has cost much gets nothing for a moment.
     fn give_place(&mut self, now: Now, peer: NodeId, request: &Request) -> Result<(), Refusal> {
-        if self.debt(now, peer) >= allowance::REFUSED {
+        if self.debt(now, peer) >= allowance::REFUSAL_THRESHOLD {
             return Err(BUSY);
         }
         self.charge(now, peer, allowance::of_request(request));

@@ -61,7 +61,7 @@ const MAX_CALLS_OF_ONE: usize = 4;
 pub(super) enum Via {
     Rumor,
     Given,
-    Asked,
+    Requested,
     Snapshot,
     /// A client waits for them, as for a write at this node.
     Shown,
@@ -185,7 +185,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         let fits = if let Answer::Records(answer) = answer {
-            let changed = self.merge_records(now, peer, answer.give.clone(), Via::Asked, out)?;
+            let changed = self.merge_records(now, peer, answer.give.clone(), Via::Requested, out)?;
             if self.renounced.is_some() {
                 return Ok(());
             }
@@ -212,8 +212,8 @@ impl<S: Store> Node<S> {
     pub(super) fn reconcile(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         // While the disk is behind, or a guest has cost much, this node would drop most records. It asks for them
         // later.
-        let keeps_up =
-            !self.records.store().is_behind() && self.reconciliation.peer().is_none_or(|peer| self.debt(now, peer) < allowance::PAUSED);
+        let keeps_up = !self.records.store().is_behind()
+            && self.reconciliation.peer().is_none_or(|peer| self.debt(now, peer) < allowance::PAUSE_THRESHOLD);
         while keeps_up && self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_CALLS_AT_ONCE * MAX_RECORDS {
             let Some((target, request, step)) = self.reconciliation.next_call(&self.records, now.instant, &mut self.counters)? else {
                 break;
@@ -297,7 +297,7 @@ impl<S: Store> Node<S> {
                 let equal = self.snapshot.on_partitions(peer, &answer.roots, self.records.summary());
                 self.counters.snapshot_partitions_skipped += equal;
             }
-            (Question::Page(stretch), Answer::Snapshot(answer)) if self.advances(&stretch, &answer) => {
+            (Question::Page(range), Answer::Snapshot(answer)) if self.advances(&range, &answer) => {
                 self.counters.snapshot_pages += 1;
                 self.counters.snapshot_records += answer.give.len() as u64;
                 // The room reserved for this page is released here, and its records take it at once.
@@ -319,7 +319,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether a page ends within its stretch and leaves a shorter rest of it.
+    /// Whether a page ends within its range and leaves a shorter rest of it.
     fn advances(&self, asked: &SnapshotRequest, answer: &SnapshotAnswer) -> bool {
         let Some(next) = answer.next.map(|next| self.records.key(next)) else { return true };
         let farther = asked.after.is_none_or(|after| self.records.key(after) < next);
@@ -351,7 +351,7 @@ impl<S: Store> Node<S> {
         let entries: Vec<(RecordKey, RecordEntry)> = entries.into_iter().map(|entry| (self.records.key(entry.id), entry)).collect();
         let present = match via {
             Via::Snapshot => Present::scan(&entries, &self.records)?,
-            Via::Rumor | Via::Given | Via::Asked | Via::Shown => Present::default(),
+            Via::Rumor | Via::Given | Via::Requested | Via::Shown => Present::default(),
         };
         let is_urgent = via == Via::Snapshot || via == Via::Shown && self.membership.trusts(from);
         let is_behind = !is_urgent && self.records.store().is_behind();

@@ -136,7 +136,7 @@ impl<S: Store> Node<S> {
             return None;
         }
         if let Informant::Node(from) = from {
-            if self.debt(now, from) >= allowance::REFUSED {
+            if self.debt(now, from) >= allowance::REFUSAL_THRESHOLD {
                 return None;
             }
             let accuses = is_mine && claim.incarnation == self.membership.me().incarnation && self.membership.denies(&claim);
@@ -210,7 +210,7 @@ impl<S: Store> Node<S> {
             // News of the origin may be on its way. A later exchange brings the version again. A history is no
             // member: this node takes its versions from the messages, which it can check.
             let Some(origin) = self.membership.member(version.origin) else { continue };
-            if self.debt(now, from) >= allowance::REFUSED {
+            if self.debt(now, from) >= allowance::REFUSAL_THRESHOLD {
                 break;
             }
             let may =

@@ -7,9 +7,9 @@
 //! 2. The node asks the keepers (the payload's replica set) to confirm their copies. The request carries a hash of all
 //!    records that reference the payload ([`Names`]). A keeper confirms only if it has read and verified its copy, the
 //!    copy is neither cache nor marked, and the same records reference the payload at the keeper.
-//! 3. If enough keepers confirm within [`VALID`] of the request, one commit turns the copy into cache. The commit has
-//!    no effect if the records that reference the payload have changed meanwhile. The mark is removed after the commit,
-//!    or when the node abandons the handoff.
+//! 3. If enough keepers confirm within [`CONFIRMATION_TTL`] of the request, one commit turns the copy into cache. The
+//!    commit has no effect if the records that reference the payload have changed meanwhile. The mark is removed after
+//!    the commit, or when the node abandons the handoff.
 //!
 //! "Enough" is the network's replication factor, no matter how few nodes this node can reach. To see that concurrent
 //! handoffs are safe, consider the node that marked its copy last. Each keeper that confirmed to this node had an
@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Asked, Context, Effect, Pending, Placement};
+use super::{Context, Effect, Pending, Placement, PlacementPurpose};
 use crate::io::{Outbox, Output, Persist};
 use crate::membership::{Membership, allowance};
 use crate::model::calls::PeerCall;
@@ -34,7 +34,7 @@ use crate::sync::reconciliation::BUSY;
 use crate::wire::{Answer, HandoffRequest, Keeps, Request};
 
 /// How long after the question its answers count.
-const VALID: Duration = Duration::from_secs(10);
+const CONFIRMATION_TTL: Duration = Duration::from_secs(10);
 /// How long a node waits for the last answer. The others still count then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Bytes that a slow, busy disk reads in a second. A guess.
@@ -124,7 +124,7 @@ impl Placement {
         let number = cx.ids.next();
         self.handoff.question = self.handoff.is_under_way().then_some((number, cx.now.instant));
         for (peer, copies) in questions {
-            if cx.call(peer, Request::Handoff(HandoffRequest { copies }), Asked::Handoff(number)) {
+            if cx.call(peer, Request::Handoff(HandoffRequest { copies }), PlacementPurpose::Handoff(number)) {
                 self.handoff.open.insert(peer);
             }
         }
@@ -137,7 +137,8 @@ impl Placement {
         let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT) else { return };
         open.clear();
         let Handoff { marked, here, .. } = &self.handoff;
-        let is_safe = |hash| cx.now.instant <= asked + VALID && here.get(hash).is_some_and(|peers| self.suffice(cx.members, peers));
+        let is_safe =
+            |hash| cx.now.instant <= asked + CONFIRMATION_TTL && here.get(hash).is_some_and(|peers| self.suffice(cx.members, peers));
         let keeping: Vec<_> =
             marked.iter().filter(|(hash, _)| is_safe(*hash)).map(|(hash, names)| (*hash, KeepingChange::HandOff(*names))).collect();
         if keeping.is_empty() {

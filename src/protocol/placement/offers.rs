@@ -9,11 +9,12 @@
 //!    from nodes of the founder or of its own owner.
 //! 3. A node accepts an offer only from a peer that belongs to the founder, to this node's owner, or to the owner of
 //!    the offering node. A node never lets a peer overwrite its own offer.
-//! 4. A node pushes its own changes to `TOLD` random peers immediately. Anti-entropy repairs any other difference.
+//! 4. A node pushes its own changes to `PUSH_FAN_OUT` random peers immediately. Anti-entropy repairs any other
+//!    difference.
 
 use std::time::Duration;
 
-use super::{Asked, Context, Effect, Pending, Placement};
+use super::{Context, Effect, Pending, Placement, PlacementPurpose};
 use crate::io::{Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::calls::ClientCall;
@@ -28,7 +29,7 @@ use crate::store::Store;
 use crate::wire::{MAX_COUNTED, Request};
 
 /// How many peers hear of a change at once.
-const TOLD: usize = 8;
+const PUSH_FAN_OUT: usize = 8;
 /// How often a node looks at its space, its damaged copies and the absent nodes.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -149,12 +150,12 @@ impl Placement {
 
     fn announce_layout(&mut self, cx: &mut Context<'_, impl Store>, arranged: Option<ClientCall>) {
         self.keep_layout(cx, arranged);
-        cx.members.pick_some(TOLD, &[], cx.rng).into_iter().for_each(|peer| self.send_layout(cx, peer));
+        cx.members.pick_some(PUSH_FAN_OUT, &[], cx.rng).into_iter().for_each(|peer| self.send_layout(cx, peer));
     }
 
     /// Sends the layout to a peer, which answers with its own.
     pub(crate) fn send_layout(&self, cx: &mut Context<'_, impl Store>, peer: NodeId) {
-        cx.call(peer, Request::Layout(self.layout.clone()), Asked::Layout);
+        cx.call(peer, Request::Layout(self.layout.clone()), PlacementPurpose::Layout);
     }
 
     /// Takes from a peer's layout what the peer may say.

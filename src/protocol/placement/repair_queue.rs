@@ -18,7 +18,7 @@ use crate::model::time::Instant;
 /// Most payloads listed: some megabytes.
 const MAX_LISTED: usize = 16_384;
 /// The pause before a first repair round. A guess: by then the keepers have a small upload.
-const FIRST_PAUSE: Duration = Duration::from_millis(400);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(400);
 /// The pause doubles so often.
 const DOUBLINGS: u32 = 5;
 /// How soon a sweep looks for payloads that did not fit.
@@ -41,7 +41,7 @@ impl RepairQueue {
     /// Something has happened to a payload, so it is checked for repair soon.
     pub(super) fn note(&mut self, hash: ContentHash, now: Instant) {
         // Frequent writes of the same bytes must not postpone their repair round.
-        let soon = now + FIRST_PAUSE;
+        let soon = now + INITIAL_BACKOFF;
         let at = self.due.remove(hash).map_or(soon, |due| due.min(soon));
         self.list(hash, 0, at);
     }
@@ -61,7 +61,7 @@ impl RepairQueue {
     /// A repair round has left something to do. The pause is random, so that two nodes do not keep refusing each other.
     pub(super) fn put_off(&mut self, hash: ContentHash, is_short: bool, now: Instant, rng: &mut ChaCha8Rng) {
         let attempts = self.attempts(hash).unwrap_or(0);
-        let pause = FIRST_PAUSE * (1 << attempts.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
+        let pause = INITIAL_BACKOFF * (1 << attempts.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
         if self.list(hash, attempts.saturating_add(1), now + pause) && is_short {
             self.short.insert(hash);
         } else {
@@ -142,7 +142,7 @@ mod tests {
     fn a_second_note_does_not_postpone_a_repair() {
         let (mut repair_queue, hash) = (RepairQueue::default(), ContentHash::of(b"a"));
         repair_queue.note(hash, Instant(0));
-        repair_queue.note(hash, Instant(0) + FIRST_PAUSE / 2);
-        assert_eq!(repair_queue.take_due(Instant(0) + FIRST_PAUSE, 1), [hash].into());
+        repair_queue.note(hash, Instant(0) + INITIAL_BACKOFF / 2);
+        assert_eq!(repair_queue.take_due(Instant(0) + INITIAL_BACKOFF, 1), [hash].into());
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Asked, Context, Placement};
+use super::{Context, Placement, PlacementPurpose};
 use crate::io::{Output, Reply};
 use crate::model::calls::ClientCall;
 use crate::model::error::StoreError;
@@ -55,7 +55,7 @@ impl Placement {
         }
         let mut count = ReplicaCount { payloads, ..ReplicaCount::default() };
         for (peer, question) in questions {
-            if cx.call(peer, Request::Keeps(question), Asked::ReplicaCount(client)) {
+            if cx.call(peer, Request::Keeps(question), PlacementPurpose::ReplicaCount(client)) {
                 count.open.insert(peer);
             }
         }

@@ -12,8 +12,8 @@
 //! 2. Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of payloads, so that many
 //!    payloads can be fetched in one round trip. Each class of transfers ([`Lane`]) has its own limits, so long
 //!    transfers do not delay short ones. If all holders of a payload are at their limit, the want waits for a transfer
-//!    to end. A parallel download adds one holder every [`WIDENING`], but only after all other wants that are due have
-//!    been served.
+//!    to end. A parallel download adds one holder every [`RAMP_UP_INTERVAL`], but only after all other wants that are
+//!    due have been served.
 //! 3. A want ends when its payload has arrived, or when no record references the payload any more. Until then the want
 //!    is retried with backoff. The backoff ends early when a holder that was down returns. The queue in memory holds
 //!    [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it
@@ -73,7 +73,7 @@ pub const PARALLEL_FROM: u64 = 16 << 20;
 pub const MAX_HOLDERS: usize = 4;
 /// How long after one holder the next holder of the same payload is sought. A payload that arrives sooner needs no
 /// other.
-pub const WIDENING: Duration = Duration::from_millis(200);
+pub const RAMP_UP_INTERVAL: Duration = Duration::from_millis(200);
 /// Most different sizes of one payload that are kept as claims.
 const MAX_CLAIMS: usize = 4;
 /// Largest payload that travels in a batch. Also the largest that the node's store keeps inside its database, which
@@ -87,8 +87,8 @@ pub const MAX_BATCH_BYTES: u64 = 4 << 20;
 pub const MAX_WAITERS: usize = 256;
 /// How many random members are tried besides the candidates before a pause.
 const RANDOM_TRIES: usize = 3;
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 struct Want {
@@ -269,7 +269,7 @@ impl Transfers {
         let taken = waiter.is_none() || want.waiters.len() < MAX_WAITERS;
         want.waiters.extend(waiter.filter(|_| taken));
         let (idle, ready) = (want.running.is_empty(), want.has_room() && !self.blocked.contains(&hash));
-        let soon = if idle { now } else { now + WIDENING };
+        let soon = if idle { now } else { now + RAMP_UP_INTERVAL };
         if waiter.is_some() && idle && (ready || self.blocked.remove(&hash)) {
             // Ahead of all others; strangers may be free while the likely holders are busy.
             self.defer(hash, Instant(0));
@@ -334,7 +334,7 @@ impl Transfers {
             tried: vec![],
             running: BTreeSet::new(),
             ready,
-            pause: FIRST_PAUSE,
+            pause: INITIAL_BACKOFF,
             waiters: waiter.into_iter().collect(),
             is_cache: false,
             rate: None,
@@ -413,7 +413,7 @@ impl Transfers {
                 self.ready.remove(&(want.ready.0, want.ready.1, *hash));
                 want.running.insert(transfer);
                 if want.has_room() {
-                    want.ready.0 = now + WIDENING;
+                    want.ready.0 = now + RAMP_UP_INTERVAL;
                     self.ready.insert((want.ready.0, want.ready.1, *hash));
                 }
                 wants.push(want.missing.clone());
@@ -471,7 +471,7 @@ impl Transfers {
         let Some(want) = self.wants.get_mut(&hash) else { return vec![] };
         want.tried.clear();
         let until = now + want.pause;
-        want.pause = (want.pause * 2).min(LONGEST_PAUSE);
+        want.pause = (want.pause * 2).min(MAX_BACKOFF);
         let mut waiters = vec![];
         if want.running.is_empty() {
             waiters = std::mem::take(&mut want.waiters);
@@ -498,7 +498,7 @@ impl Transfers {
         let has_waited = |want: &Want| want.rate.is_none() && want.running.is_empty() && want.candidates.contains(&id);
         for hash in pausing.filter(|hash| self.wants.get(hash).is_some_and(has_waited)).collect::<Vec<_>>() {
             if let Some(want) = self.wants.get_mut(&hash) {
-                want.pause = FIRST_PAUSE;
+                want.pause = INITIAL_BACKOFF;
             }
             self.defer(hash, now);
         }

@@ -25,9 +25,9 @@
 //! 3. A sketch only decides which records are exchanged. Records are merged, never replaced, so a wrong decoding costs
 //!    only a retry.
 //! 4. The last step, a plain list of digests, needs no decoding. So two nodes that stay connected converge.
-//! 5. If a reconciliation has only a few records left and has waited for them for `GIVES_WAY`, a reconciliation with
-//!    another peer may replace it. Otherwise one lost message would delay these records until the call times out. If
-//!    the first peer's answer arrives late, its records are still merged.
+//! 5. If a reconciliation has only a few records left and has waited for them for `PREEMPT_AFTER`, a reconciliation
+//!    with another peer may replace it. Otherwise one lost message would delay these records until the call times out.
+//!    If the first peer's answer arrives late, its records are still merged.
 
 mod finding;
 mod serving;
@@ -61,7 +61,7 @@ pub const MAX_FOUND: usize = 1 << 18;
 
 /// A node that has waited so long for at most [`MAX_PUSHED_ON`] records may ask another peer. A guess: what a call
 /// takes to the other end of the world, and some. It must be over when the next exchange begins.
-const GIVES_WAY: Duration = Duration::from_millis(500);
+const PREEMPT_AFTER: Duration = Duration::from_millis(500);
 
 /// The call that an answer belongs to, and the reconciliation of that call.
 #[derive(Debug, Clone)]
@@ -112,7 +112,7 @@ impl Reconciliation {
     pub fn gives_way(&self, now: Instant) -> bool {
         self.session.as_ref().is_some_and(|session| {
             let few = session.finding.is_over() && session.differences <= MAX_PUSHED_ON;
-            few && session.open > 0 && now.since(session.asked) >= GIVES_WAY
+            few && session.open > 0 && now.since(session.asked) >= PREEMPT_AFTER
         })
     }
 

@@ -2,17 +2,17 @@
 //!
 //! If a node has less than half of a peer's records, copying all records is cheaper than finding the missing ones. The
 //! record set is split into 256 partitions by hash, and the same reasoning applies to each partition. So a node that is
-//! far behind selects the partitions in which it has less than half of the records. It groups them into key ranges,
-//! called stretches, and assigns the next stretch to each idle peer.
+//! far behind selects the partitions in which it has less than half of the records. It groups them into key ranges, and
+//! assigns the next range to each idle peer.
 //!
-//! 1. Stretches are disjoint, so no two peers are asked for the same record.
+//! 1. Ranges are disjoint, so no two peers are asked for the same record.
 //! 2. At most [`MAX_SOURCES`] peers are used, each for one page at a time.
-//! 3. If a page does not arrive, the rest of its stretch is queued again. Nothing is skipped.
+//! 3. If a page does not arrive, the rest of its range is queued again. Nothing is skipped.
 //! 4. Progress is not saved separately. After a crash the node compares partitions again, and skips every partition
 //!    for which it already has at least half of the records.
 //! 5. Received records wait in a bounded buffer (the overlay) until they are durable. Space in this buffer is reserved
 //!    before a page is requested, so no record is dropped on arrival.
-//! 6. A snapshot ends when it is complete, after [`MAX_PAGES`] pages, or when fewer than [`LEAST_GAIN`] new records
+//! 6. A snapshot ends when it is complete, after [`MAX_PAGES`] pages, or when fewer than [`MIN_PROGRESS`] new records
 //!    have arrived within [`MAX_STALL`]. A normal set reconciliation follows. It fetches the remaining records, and
 //!    sends the records that only the new node has.
 
@@ -47,7 +47,7 @@ pub const MAX_PAGES: u32 = 1 << 16;
 pub const MAX_STALL: Duration = Duration::from_secs(60);
 /// A snapshot goes on if it brings so many new records in [`MAX_STALL`]. If fewer come, the ordinary reconciliation is
 /// as quick, and it asks others too.
-pub const LEAST_GAIN: usize = 4 * SNAPSHOT_PAGE;
+pub const MIN_PROGRESS: usize = 4 * SNAPSHOT_PAGE;
 
 /// How long a peer that is busy is left alone.
 const REST: Duration = Duration::from_secs(1);
@@ -62,15 +62,15 @@ pub fn may_take(ours: Root, theirs: Root) -> bool {
     is_newcomer(ours, theirs) || theirs.count.saturating_sub(ours.count) >= VERY_MANY
 }
 
-/// Part of the order of records, as it is asked for: from after a record to the end of a partition.
-type Stretch = SnapshotRequest;
+/// A range of record keys to request: from just after one record to the end of a partition.
+type KeyRange = SnapshotRequest;
 
 /// A question to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Question {
     /// The roots of its partitions.
     Partitions,
-    /// The records at the beginning of a stretch.
+    /// The records at the beginning of a range.
     Page(SnapshotRequest),
 }
 
@@ -79,7 +79,7 @@ impl Question {
     pub fn request(self) -> Request {
         match self {
             Self::Partitions => Request::Partitions(PartitionsRequest {}),
-            Self::Page(stretch) => Request::Snapshot(stretch),
+            Self::Page(range) => Request::Snapshot(range),
         }
     }
 }
@@ -96,7 +96,7 @@ struct Taking {
     /// How many records the first peer has.
     records: u64,
     /// What is still to take, in order; `None` until the roots of a peer's partitions are here.
-    todo: Option<VecDeque<Stretch>>,
+    todo: Option<VecDeque<KeyRange>>,
     sources: BTreeMap<NodeId, Source>,
     pages: u32,
     /// When it had last gained enough, and how many new records came since then.
@@ -170,22 +170,22 @@ impl Snapshot {
         let Some(taking) = &mut self.taking else { return 0 };
         let Some(source) = taking.sources.get_mut(&peer).filter(|source| source.asked == Some(Question::Partitions)) else { return 0 };
         source.asked = None;
-        let (stretches, equal) = plan(roots, ours.partitions());
-        taking.todo = Some(stretches);
+        let (ranges, equal) = plan(roots, ours.partitions());
+        taking.todo = Some(ranges);
         equal
     }
 
-    /// A page came. `next` is the last record that it covers, if its stretch goes on; `new` is how many of its records
+    /// A page came. `next` is the last record that it covers, if its range goes on; `new` is how many of its records
     /// changed something here.
     pub fn on_page(&mut self, peer: NodeId, next: Option<BlobId>, new: usize, now: Instant) {
         let Some(taking) = &mut self.taking else { return };
         taking.gained += new;
-        if taking.gained >= LEAST_GAIN {
+        if taking.gained >= MIN_PROGRESS {
             (taking.moved, taking.gained) = (now, 0);
         }
-        let Some(Question::Page(stretch)) = taking.sources.get_mut(&peer).and_then(|source| source.asked.take()) else { return };
+        let Some(Question::Page(range)) = taking.sources.get_mut(&peer).and_then(|source| source.asked.take()) else { return };
         if let (Some(after), Some(todo)) = (next, &mut taking.todo) {
-            todo.push_front(Stretch { after: Some(after), ..stretch });
+            todo.push_front(KeyRange { after: Some(after), ..range });
         }
     }
 
@@ -194,7 +194,7 @@ impl Snapshot {
         self.taking.as_ref()?.sources.get(&peer)?.asked
     }
 
-    /// A peer gave nothing, so its stretch is given back. A peer that is `busy` is asked again after a rest, any other
+    /// A peer gave nothing, so its range is given back. A peer that is `busy` is asked again after a rest, any other
     /// one only when an exchange finds it again.
     pub fn on_failed(&mut self, peer: NodeId, busy: bool, now: Instant) {
         let Some(taking) = &mut self.taking else { return };
@@ -204,8 +204,8 @@ impl Snapshot {
         if !busy {
             taking.sources.remove(&peer);
         }
-        if let (Some(Question::Page(stretch)), Some(todo)) = (asked, &mut taking.todo) {
-            todo.push_front(stretch);
+        if let (Some(Question::Page(range)), Some(todo)) = (asked, &mut taking.todo) {
+            todo.push_front(range);
         }
     }
 
@@ -241,20 +241,20 @@ impl Snapshot {
         let Some(taking) = &self.taking else { return };
         assert!(taking.sources.len() <= MAX_SOURCES, "the sources are bounded");
         let under_way = taking.sources.values().filter_map(|source| match source.asked {
-            Some(Question::Page(stretch)) => Some(stretch),
+            Some(Question::Page(range)) => Some(range),
             Some(Question::Partitions) | None => None,
         });
-        let mut stretches: Vec<Stretch> = taking.todo.iter().flatten().copied().chain(under_way).collect();
-        stretches.sort_unstable_by_key(|stretch| stretch.first);
-        assert!(stretches.is_sorted_by(|a, b| a.last < b.first), "stretches are disjoint");
+        let mut ranges: Vec<KeyRange> = taking.todo.iter().flatten().copied().chain(under_way).collect();
+        ranges.sort_unstable_by_key(|range| range.first);
+        assert!(ranges.is_sorted_by(|a, b| a.last < b.first), "ranges are disjoint");
     }
 }
 
-/// Cuts the partitions of which less than half is here into stretches, each of as many partitions as fill a page. Also
+/// Cuts the partitions of which less than half is here into ranges, each of as many partitions as fill a page. Also
 /// returns how many partitions are equal.
-fn plan(theirs: &[Root], ours: &[Root; PARTITIONS]) -> (VecDeque<Stretch>, u64) {
-    let mut stretches: VecDeque<Stretch> = VecDeque::new();
-    // How many records the current stretch has; `None` if the next partition begins a new one.
+fn plan(theirs: &[Root], ours: &[Root; PARTITIONS]) -> (VecDeque<KeyRange>, u64) {
+    let mut ranges: VecDeque<KeyRange> = VecDeque::new();
+    // How many records the current range has; `None` if the next partition begins a new one.
     let mut filled: Option<u64> = None;
     let mut equal = 0;
     for (partition, (theirs, ours)) in (0..=u8::MAX).zip(theirs.iter().zip(ours)) {
@@ -267,13 +267,13 @@ fn plan(theirs: &[Root], ours: &[Root; PARTITIONS]) -> (VecDeque<Stretch>, u64) 
             continue;
         }
         let grown = filled.map(|filled| filled.saturating_add(theirs.count)).filter(|grown| *grown <= SNAPSHOT_PAGE as u64);
-        match (grown, stretches.back_mut()) {
-            (Some(_), Some(stretch)) => stretch.last = partition,
-            (None, _) | (_, None) => stretches.push_back(Stretch { first: partition, last: partition, after: None }),
+        match (grown, ranges.back_mut()) {
+            (Some(_), Some(range)) => range.last = partition,
+            (None, _) | (_, None) => ranges.push_back(KeyRange { first: partition, last: partition, after: None }),
         }
         filled = Some(grown.unwrap_or(theirs.count));
     }
-    (stretches, equal)
+    (ranges, equal)
 }
 
 /// A page of a node's records.
@@ -351,7 +351,7 @@ mod tests {
         let asked = snapshot.next(now, usize::MAX);
         snapshot.check();
         asked.map(|(target, question)| match question {
-            Question::Page(Stretch { first, last, after }) => (target, (first, last, after)),
+            Question::Page(KeyRange { first, last, after }) => (target, (first, last, after)),
             Question::Partitions => panic!("it knows the partitions"),
         })
     }
@@ -366,12 +366,12 @@ mod tests {
             for (ours, (count, few, equal)) in ours.iter_mut().zip(&sizes) {
                 *ours = root(if *equal { *count } else { *few });
             }
-            let (stretches, equal) = plan(&theirs, &ours);
+            let (ranges, equal) = plan(&theirs, &ours);
             let mut taken = BTreeSet::new();
-            for stretch in &stretches {
-                let partitions: Vec<u8> = (stretch.first..=stretch.last).collect();
+            for range in &ranges {
+                let partitions: Vec<u8> = (range.first..=range.last).collect();
                 let sum: u64 = partitions.iter().map(|partition| sizes[usize::from(*partition)].0).sum();
-                prop_assert!(partitions.len() == 1 || sum <= SNAPSHOT_PAGE as u64, "a stretch of several is one page");
+                prop_assert!(partitions.len() == 1 || sum <= SNAPSHOT_PAGE as u64, "a range of several is one page");
                 for partition in partitions {
                     prop_assert!(taken.insert(partition), "taken twice");
                 }
@@ -382,7 +382,7 @@ mod tests {
             }
             prop_assert_eq!(equal, theirs.iter().zip(&ours).filter(|(theirs, ours)| theirs.count > 0 && theirs == ours).count() as u64);
             if is_newcomer(total(&ours), total(&theirs)) {
-                prop_assert!(!stretches.is_empty(), "a newcomer always has something to take");
+                prop_assert!(!ranges.is_empty(), "a newcomer always has something to take");
             }
         }
 
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_with_its_stretch() {
+    fn a_page_ends_with_its_range() {
         let mut records = Records::open(MemoryStore::default(), ItemHasher::new("test")).expect("a map");
         for n in 0..300 {
             let key = records.key(blob(n));
@@ -465,7 +465,7 @@ mod tests {
         assert_eq!(asked(&mut snapshot, Instant(0)), None, "peer 3 has too little");
         assert_eq!(snapshot.reserved(), 2 * SNAPSHOT_PAGE);
         snapshot.on_page(node(1), Some(blob(7)), 1, Instant(0));
-        assert_eq!(asked(&mut snapshot, Instant(0)), Some((peer(1), (0, 0, Some(blob(7))))), "a stretch goes on");
+        assert_eq!(asked(&mut snapshot, Instant(0)), Some((peer(1), (0, 0, Some(blob(7))))), "a range goes on");
         snapshot.on_failed(node(1), false, Instant(0));
         snapshot.on_page(node(2), None, 1, Instant(0));
         assert_eq!(asked(&mut snapshot, Instant(0)), Some((peer(2), (0, 0, Some(blob(7))))), "where it was, by another");
@@ -520,7 +520,7 @@ mod tests {
     fn crumbs_and_silence_end() {
         let mut snapshot = begun(&full(1000), &empty());
         assert!(asked(&mut snapshot, Instant(0)).is_some());
-        snapshot.on_page(node(1), Some(blob(1)), LEAST_GAIN - 1, Instant(0) + MAX_STALL / 2);
+        snapshot.on_page(node(1), Some(blob(1)), MIN_PROGRESS - 1, Instant(0) + MAX_STALL / 2);
         assert_eq!((snapshot.end(Instant(0) + MAX_STALL / 2), snapshot.is_under_way()), (None, true));
         let end = Instant(0) + MAX_STALL;
         assert_eq!(snapshot.deadline(), Some(end));

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Accepted, AfterOrdered, BATCH_BUDGET, Ballot, Batch, COMPANY, Entry, HistoryChange, LONGEST_SILENCE, MAX_BATCH, Ordered, OrderedEffect,
-    Ready, Step, Vote,
+    Accepted, AfterOrdered, BATCH_BUDGET, Ballot, Batch, COMMIT_DELAY, Entry, HistoryChange, MAX_BATCH, MAX_ELECTION_TIMEOUT, Ordered,
+    OrderedEffect, Ready, Step, Vote,
 };
 use crate::history::transaction::Signal;
 use crate::model::ids::NodeId;
@@ -100,7 +100,7 @@ impl Ordered {
         }
         let (slot, batch) = (*slot, batch.clone());
         self.step = self.step.max(now.since(coordinator.asked));
-        coordinator.untold = Some((slot, now + COMPANY));
+        coordinator.untold = Some((slot, now + COMMIT_DELAY));
         if batch.next_epoch(&self.epoch).is_some() {
             // Send the Commit now, so that a voter that loses its vote gets it too.
             self.tell_commit(out);
@@ -140,9 +140,9 @@ impl Ordered {
         let phase = Phase::Starting(BTreeSet::new());
         let (epoch, reported, decided) = (self.epoch.number, BTreeMap::new(), self.decided);
         self.coordinator =
-            Some(Coordinator { ballot, epoch, phase, reported, decided, untold: None, asked: now, until: now + LONGEST_SILENCE });
+            Some(Coordinator { ballot, epoch, phase, reported, decided, untold: None, asked: now, until: now + MAX_ELECTION_TIMEOUT });
         (self.seen, self.promised, self.followed, self.ballot_at) = (Some(ballot), Some(ballot), None, None);
-        self.alone = 0;
+        self.own_slots = 0;
         self.transaction.on_signal(Signal::StartTransactionSent, now);
         self.persist(HistoryChange::Promise(ballot), AfterOrdered::OwnConfirm(ballot), out);
     }
@@ -229,7 +229,7 @@ impl Ordered {
         let unheard = matches!(&coordinator.phase, Phase::Starting(confirmed) if !confirmed.contains(&self.me));
         let told = self.epoch.others(self.me).into_iter().filter(|_| !unheard);
         out.extend(told.map(|voter| OrderedEffect::Ask(voter, Step::Rollback { ballot })));
-        self.silence = (self.silence * 2).min(LONGEST_SILENCE);
+        self.silence = (self.silence * 2).min(MAX_ELECTION_TIMEOUT);
         (self.heard, self.ballot_at) = (now, None);
         self.hand_over_anew(now);
     }

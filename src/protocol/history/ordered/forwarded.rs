@@ -1,8 +1,8 @@
 //! Messages that other nodes have forwarded to this node, so that the coordinator (the Paxos leader) puts them into the
 //! log. This node is either the coordinator or relays them to it.
 //!
-//! 1. The sender forwards a message repeatedly until the message is ordered. If no repetition arrives for `STALE`, the
-//!    message has been ordered elsewhere or cannot be ordered, and this node drops it.
+//! 1. The sender forwards a message repeatedly until the message is ordered. If no repetition arrives for
+//!    `FORWARD_TTL`, the message has been ordered elsewhere or cannot be ordered, and this node drops it.
 //! 2. A node relays a message only if it came directly from its origin (the node that accepted it from a client). So
 //!    two nodes cannot keep a message circulating after its origin is gone.
 //! 3. Forwarded messages are limited in number (`MAX_WAITING`) and total size (`MAX_BYTES`).
@@ -10,14 +10,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{MAX_WAITING, SILENCE};
+use super::{ELECTION_TIMEOUT, MAX_WAITING};
 use crate::history::message::{Message, MessageId};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
 /// A message is forgotten if no node hands it over for this long. A node that wants it ordered hands it over every
-/// [`SILENCE`].
-const STALE: Duration = Duration::from_secs(5);
+/// [`ELECTION_TIMEOUT`].
+const FORWARD_TTL: Duration = Duration::from_secs(5);
 /// No further message is taken when those that wait have this many bytes.
 const MAX_BYTES: usize = 64 << 20;
 
@@ -49,7 +49,7 @@ impl Forwarded {
                 return false;
             }
             self.bytes += message.length();
-            self.look_at.get_or_insert(now + STALE);
+            self.look_at.get_or_insert(now + FORWARD_TTL);
         }
         let guest = self.all.entry(message.id).or_insert(GuestMessage { came: now, brought: None });
         guest.came = now;
@@ -69,8 +69,8 @@ impl Forwarded {
         if self.look_at.is_none_or(|at| at > now) {
             return vec![];
         }
-        self.look_at = Some(now + SILENCE);
-        let is_stale = |at: Instant| now.since(at) >= STALE;
+        self.look_at = Some(now + ELECTION_TIMEOUT);
+        let is_stale = |at: Instant| now.since(at) >= FORWARD_TTL;
         self.all.values_mut().for_each(|guest| guest.brought = guest.brought.filter(|at| !is_stale(*at)));
         self.all.iter().filter(|(_, guest)| is_stale(guest.came)).map(|(id, _)| *id).collect()
     }

@@ -83,7 +83,7 @@ impl Batch {
 
 /// Whether an ordered message is the next one of its origin. If so, `last` moves on to it. Every node skips a message
 /// that is already in the order or that comes too early. No honest coordinator puts a message into a batch too early.
-pub fn takes_its_place(last: &mut BTreeMap<NodeId, u64>, message: &Message) -> bool {
+pub fn advance_if_next(last: &mut BTreeMap<NodeId, u64>, message: &Message) -> bool {
     let last = last.entry(message.id.origin).or_default();
     let is_next = message.follows(*last);
     if is_next {

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{ALONE, Accepted, AfterOrdered, Ballot, Batch, HistoryChange, MAX_AHEAD, Ordered, OrderedEffect, PARTICIPATION, Step, Vote};
+use super::{
+    Accepted, AfterOrdered, Ballot, Batch, HistoryChange, MAX_AHEAD, Ordered, OrderedEffect, PARTICIPATION, Step, TAKEOVER_SLOTS, Vote,
+};
 use crate::history::transaction::Signal;
 use crate::model::calls::PeerCall;
 use crate::model::ids::NodeId;
@@ -128,10 +130,10 @@ impl Ordered {
             let batch = accepted.batch.clone();
             // A voter becomes the coordinator when it is the only one that has messages. Old slots that it fetches to
             // catch up do not count.
-            self.alone += u32::from(batch.messages().next().is_some());
+            self.own_slots += u32::from(batch.messages().next().is_some());
             self.decide(now, self.decided + 1, batch, out);
         }
-        if self.alone >= ALONE && self.coordinator.is_none() && self.may_start() {
+        if self.own_slots >= TAKEOVER_SLOTS && self.coordinator.is_none() && self.may_start() {
             self.start(now, out);
         }
     }

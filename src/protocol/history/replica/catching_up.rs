@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ASKED_BESIDE, Asked, Effect, LATELY, MAX_UNDER_WAY, Replica, World};
+use super::{ASKED_BESIDE, Effect, HistoryPurpose, LATELY, MAX_UNDER_WAY, Replica, World};
 use crate::history::asking::{HistoryQuestion, lacks};
 use crate::history::rpc::{Ask, Head, Known};
 use crate::history::transaction::Signal;
@@ -39,9 +39,9 @@ impl Replica {
         for HistoryQuestion { to, ask, session } in questions {
             let asked = if matches!(ask, Ask::UpdateMe(_)) {
                 self.ordered.transaction.on_signal(Signal::UpdateMeRequestSent, now);
-                Asked::Page(session)
+                HistoryPurpose::Page(session)
             } else {
-                Asked::Versions(session)
+                HistoryPurpose::Versions(session)
             };
             self.ask(to, ask, asked, out);
         }

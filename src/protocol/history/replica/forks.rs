@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Asked, Effect, Network, Replica, World};
+use super::{Effect, HistoryPurpose, Network, Replica, World};
 use crate::history::chain::{Fork, Link};
 use crate::history::disk::HistoryStore;
 use crate::history::ordered::{Ballot, Batch};
@@ -128,7 +128,7 @@ impl Replica {
 
     fn show_link(&self, world: &World<'_>, to: NodeId, slot: u64, span: u64, out: &mut Vec<Effect>) {
         if let Some(link) = self.forks.link(slot, world.store) {
-            self.ask(to, Ask::Link(link), Asked::Link(span), out);
+            self.ask(to, Ask::Link(link), HistoryPurpose::Link(span), out);
         }
     }
 }

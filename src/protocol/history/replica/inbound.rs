@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Asked, Effect, FAN_OUT, Network, Replica, Then, World};
+use super::{Effect, FAN_OUT, HistoryPurpose, Network, Replica, Then, World};
 use crate::history::causal::{TOLD_BUDGET, Tell};
 use crate::history::message::MessageId;
 use crate::history::ordered::{Step, Vote};
@@ -98,42 +98,49 @@ impl Replica {
 
     /// A call was answered, or failed. After [`Effect::Joined`] the caller must not report the answers to earlier
     /// calls: they are about another history.
-    pub fn on_answer(&mut self, world: &mut World<'_>, from: NodeId, asked: Asked, answer: Option<HistoryAnswer>, out: &mut Vec<Effect>) {
+    pub fn on_answer(
+        &mut self,
+        world: &mut World<'_>,
+        from: NodeId,
+        purpose: HistoryPurpose,
+        answer: Option<HistoryAnswer>,
+        out: &mut Vec<Effect>,
+    ) {
         if self.joining {
             return;
         }
         if let Some(HistoryAnswer::Elsewhere(Some(head))) = answer {
             self.on_head(from, head, out);
         }
-        match (asked, answer) {
-            (Asked::News, answer) => {
+        match (purpose, answer) {
+            (HistoryPurpose::News, answer) => {
                 self.send_queue.on_ended(from);
                 if let Some(HistoryAnswer::Told(tell)) = answer {
                     self.on_news(world, from, News { tell, slots: BTreeMap::new() }, out);
                 }
             }
-            (Asked::Step, Some(HistoryAnswer::Vote(vote))) => {
+            (HistoryPurpose::Step, Some(HistoryAnswer::Vote(vote))) => {
                 self.with_ordered(world, out, |ordered, now, ready, out| ordered.on_vote(now, from, vote, ready, out));
             }
-            (Asked::Versions(session), Some(HistoryAnswer::Versions(known))) => {
+            (HistoryPurpose::Versions(session), Some(HistoryAnswer::Versions(known))) => {
                 if let Some(link) = known.link {
                     self.on_first_link(world, from, link, out);
                 }
                 self.asking.on_versions(session, from, Some(known));
             }
-            (Asked::Versions(session), _) => self.asking.on_versions(session, from, None),
-            (Asked::Page(session), Some(HistoryAnswer::Update(update))) => {
+            (HistoryPurpose::Versions(session), _) => self.asking.on_versions(session, from, None),
+            (HistoryPurpose::Page(session), Some(HistoryAnswer::Update(update))) => {
                 let news = update.pieces.into_iter().map(|piece| self.on_piece(world, piece, out)).filter(|moved| *moved).count();
                 self.ordered.transaction.on_signal(Signal::UpdateByRequestReceived, world.now.instant);
                 self.asking.on_page(session, from, update.next, news > 0);
             }
-            (Asked::Page(session), _) => {
+            (HistoryPurpose::Page(session), _) => {
                 self.ordered.transaction.on_timeout(Line::Asker, world.now.instant);
                 self.asking.on_page_failed(session, from);
             }
-            (Asked::Promote, Some(HistoryAnswer::Taken(coordinator))) => self.usher = coordinator,
-            (Asked::Promote, _) => self.usher = None,
-            (Asked::Holdings(epoch), Some(HistoryAnswer::Holdings(holdings))) if epoch == self.causal.epoch().number => {
+            (HistoryPurpose::Promote, Some(HistoryAnswer::Taken(coordinator))) => self.usher = coordinator,
+            (HistoryPurpose::Promote, _) => self.usher = None,
+            (HistoryPurpose::Holdings(epoch), Some(HistoryAnswer::Holdings(holdings))) if epoch == self.causal.epoch().number => {
                 let ahead = holdings.slot > self.ordered.decided() || holdings.epoch > epoch;
                 if ahead {
                     self.asking.on_ahead(from);
@@ -142,12 +149,12 @@ impl Replica {
                 self.reconfiguration.on_holdings(&epoch, from, holdings);
                 self.reconfigure(world, out);
             }
-            (Asked::HandOver, answer) => {
+            (HistoryPurpose::HandOver, answer) => {
                 // A node that is busy, perhaps because its disk is full, is no better than one that is gone.
                 self.ordered.on_handed_over(world.now.instant, from, answer.is_some_and(|answer| answer != HistoryAnswer::Busy));
             }
-            (Asked::Link(span), Some(HistoryAnswer::Link(Some(link)))) => self.on_next_link(world, from, link, span, out),
-            (Asked::Step | Asked::Holdings(_) | Asked::Link(_), _) => {}
+            (HistoryPurpose::Link(span), Some(HistoryAnswer::Link(Some(link)))) => self.on_next_link(world, from, link, span, out),
+            (HistoryPurpose::Step | HistoryPurpose::Holdings(_) | HistoryPurpose::Link(_), _) => {}
         }
         self.advance(world, out);
     }

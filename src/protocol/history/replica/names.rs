@@ -5,14 +5,14 @@
 //! different message. Two rules prevent that:
 //!
 //! 1. After startup, the node sends its first message only when that message is durable. It sends a later message early
-//!    only if the number is at most [`EARLY`] above the number of the last durable message.
-//! 2. A restarted node skips [`EARLY`] numbers. Its first new message lists the last message on its disk as a
-//!    dependency, which tells peers that the gap is intended
+//!    only if the number is at most [`MAX_AHEAD_OF_DISK`] above the number of the last durable message.
+//! 2. A restarted node skips [`MAX_AHEAD_OF_DISK`] numbers. Its first new message lists the last message on its disk as
+//!    a dependency, which tells peers that the gap is intended
 //!    ([`Message::follows`](crate::history::message::Message::follows)).
 //!
-//! For example, `EARLY` is 256, and a node crashes with messages up to number 10 on disk, after it has also sent 11
-//! and 12. It restarts with number 267, which depends on 10. Messages 11 and 12 are either ordered after 10 and before
-//! 267, or never ordered.
+//! For example, `MAX_AHEAD_OF_DISK` is 256, and a node crashes with messages up to number 10 on disk, after it has also
+//! sent 11 and 12. It restarts with number 267, which depends on 10. Messages 11 and 12 are either ordered after 10 and
+//! before 267, or never ordered.
 
 use crate::history::message::{Channel, MessageId};
 use crate::model::ids::NodeId;
@@ -20,7 +20,7 @@ use crate::planted::{Bug, is_planted};
 
 /// Most messages that others may know before the disk has them. A guess: what a few hundred clients send in the time of
 /// a write.
-pub(super) const EARLY: u64 = 256;
+pub(super) const MAX_AHEAD_OF_DISK: u64 = 256;
 
 #[derive(Debug)]
 pub(super) struct MessageNames {
@@ -39,7 +39,7 @@ impl MessageNames {
         let mut names = Self { me, last, before: None, durable: None };
         if last > 0 && !is_planted(Bug::NameGivenTwice) {
             names.before = Some(names.of(last));
-            names.last += EARLY;
+            names.last += MAX_AHEAD_OF_DISK;
         }
         names
     }
@@ -79,7 +79,7 @@ impl MessageNames {
 
     /// Whether a message may be sent before it is durable.
     pub(super) fn may_tell(&self, id: MessageId) -> bool {
-        self.durable.is_some_and(|durable| id.sequence <= durable + EARLY)
+        self.durable.is_some_and(|durable| id.sequence <= durable + MAX_AHEAD_OF_DISK)
     }
 }
 
@@ -94,16 +94,16 @@ mod tests {
         let (first, before) = names.next();
         assert_eq!((first.sequence, before, names.may_tell(first)), (1, None, false), "the first one waits for the disk");
         names.on_durable(first);
-        let told: Vec<u64> = (0..2 * EARLY)
+        let told: Vec<u64> = (0..2 * MAX_AHEAD_OF_DISK)
             .map(|_| names.next().0)
             .collect::<Vec<_>>()
             .into_iter()
             .filter(|id| names.may_tell(*id))
             .map(|id| id.sequence)
             .collect();
-        assert_eq!(told, (2..=1 + EARLY).collect::<Vec<_>>());
+        assert_eq!(told, (2..=1 + MAX_AHEAD_OF_DISK).collect::<Vec<_>>());
         // Whichever of them the disk has.
-        for remembered in [1, 2, 1 + EARLY] {
+        for remembered in [1, 2, 1 + MAX_AHEAD_OF_DISK] {
             let mut again = MessageNames::new(node(1), remembered);
             let (next, before) = again.next();
             assert!(told.iter().all(|told| *told < next.sequence));

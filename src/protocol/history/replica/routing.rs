@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Asked, Effect, FAN_OUT, Replica, TOLD_DIRECTLY, Then, World};
+use super::{Effect, FAN_OUT, HistoryPurpose, Replica, TOLD_DIRECTLY, Then, World};
 use crate::history::causal::{self, Causal, Tell, Whom};
 use crate::history::disk::HistoryChange;
 use crate::history::message::MessageId;
@@ -105,7 +105,7 @@ impl Replica {
         for effect in effects {
             match effect {
                 ordered::OrderedEffect::Persist(change) => self.persist(vec![change], Then::Ordered, out),
-                ordered::OrderedEffect::Ask(voter, step) => self.ask(voter, Ask::Step(step), Asked::Step, out),
+                ordered::OrderedEffect::Ask(voter, step) => self.ask(voter, Ask::Step(step), HistoryPurpose::Step, out),
                 ordered::OrderedEffect::Answer(call, vote) => out.push(Effect::Answer(call, HistoryAnswer::Vote(vote))),
                 ordered::OrderedEffect::Behind(node, _) => self.asking.on_ahead(node),
                 ordered::OrderedEffect::Reached(slot, batch) => {
@@ -113,7 +113,7 @@ impl Replica {
                     self.delivery.on_decided(slot, batch);
                 }
                 ordered::OrderedEffect::Decided(slot, batch) => self.on_decided(world, slot, &batch, out),
-                ordered::OrderedEffect::HandOver(node, messages) => self.ask(node, Ask::HandOver(messages), Asked::HandOver, out),
+                ordered::OrderedEffect::HandOver(node, messages) => self.ask(node, Ask::HandOver(messages), HistoryPurpose::HandOver, out),
             }
         }
     }

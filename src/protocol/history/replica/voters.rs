@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 
-use super::{Asked, Effect, Replica, Then, World};
+use super::{Effect, HistoryPurpose, Replica, Then, World};
 use crate::history::reconfiguration::{ASKING, LOOKING, SEEKING};
 use crate::history::rpc::{Ask, Holdings};
 use crate::model::ids::NodeId;
@@ -55,7 +55,7 @@ impl Replica {
             let live: Vec<NodeId> = epoch.voters.iter().copied().filter(|voter| world.network.is_live(*voter)).collect();
             let any = (may_be_free && !live.is_empty()).then(|| live[world.rng.random_range(0..live.len())]);
             if let Some(voter) = any.and(self.usher.take().filter(|usher| live.contains(usher)).or(any)) {
-                self.ask(voter, Ask::Promote(self.ordered.decided()), Asked::Promote, out);
+                self.ask(voter, Ask::Promote(self.ordered.decided()), HistoryPurpose::Promote, out);
             }
         }
         let retires = self.is_retiring();
@@ -82,7 +82,7 @@ impl Replica {
         } else if self.reconfiguration.asks(&epoch, now) {
             self.persist(vec![], Then::Holdings(None, self.holdings()), out);
             for voter in epoch.others(self.me) {
-                self.ask(voter, Ask::Seal(epoch.number), Asked::Holdings(epoch.number), out);
+                self.ask(voter, Ask::Seal(epoch.number), HistoryPurpose::Holdings(epoch.number), out);
             }
         }
     }

@@ -53,7 +53,7 @@ fn the_likeliest_holder_is_asked_first_then_the_next_then_strangers_then_a_pause
         transfers.on_ended(fetch.transfer, Instant(0));
     }
     assert_eq!(asked, [node(1), node(2), node(3)]);
-    assert_eq!(transfers.deadline(), Some(Instant(0) + FIRST_PAUSE));
+    assert_eq!(transfers.deadline(), Some(Instant(0) + INITIAL_BACKOFF));
     transfers.want(missing(1, 1 << 30), &[], Some(ClientCall(8)), Instant(10));
     assert!(start(&mut transfers, &members, Instant(10)).is_some(), "a waiting reader does not wait for the pause");
 }
@@ -131,7 +131,7 @@ fn a_record_that_lies_about_a_size_does_not_keep_the_payload_away() {
     assert_eq!(lie.wants[0].size, 10);
     transfers.on_ended(lie.transfer, Instant(0));
     assert_eq!(start(&mut transfers, &members, Instant(0)), None);
-    let truth = start(&mut transfers, &members, Instant(0) + FIRST_PAUSE).expect("starts again");
+    let truth = start(&mut transfers, &members, Instant(0) + INITIAL_BACKOFF).expect("starts again");
     assert_eq!(truth.wants[0].size, 99);
 }
 
@@ -207,7 +207,7 @@ fn a_candidate_that_is_back_is_asked_at_once() {
 
 /// Starts what can be started now and a while later, again and again.
 fn start_all(transfers: &mut Transfers, members: &Membership, from: Instant) -> Vec<Fetch> {
-    let times = (0..10_u32).map(|n| from + WIDENING * n);
+    let times = (0..10_u32).map(|n| from + RAMP_UP_INTERVAL * n);
     times.flat_map(|now| std::iter::from_fn(|| start(transfers, members, now)).collect::<Vec<_>>()).collect()
 }
 
@@ -218,7 +218,7 @@ fn a_large_payload_comes_from_several_holders_at_once_and_a_smaller_one_from_one
         let mut transfers = Transfers::default();
         transfers.want(missing(1, size), &[node(2), node(1)], None, Instant(0));
         assert_eq!(std::iter::from_fn(|| start(&mut transfers, &members, Instant(0))).count(), 1, "one at first");
-        let fetches = start_all(&mut transfers, &members, Instant(0) + WIDENING);
+        let fetches = start_all(&mut transfers, &members, Instant(0) + RAMP_UP_INTERVAL);
         assert_eq!(1 + fetches.len(), most);
         let mut holders: BTreeSet<NodeId> = fetches.iter().filter_map(|fetch| fetch.from.id).collect();
         holders.insert(node(1));
@@ -261,7 +261,7 @@ fn while_somebody_brings_it_nobody_is_told_that_there_is_no_holder() {
     transfers.on_ended(absent.transfer, Instant(1));
     assert_eq!(start(&mut transfers, &members, Instant(1)), None);
     assert!(transfers.is_coming(ContentHash([1; 32])));
-    let again = Instant(1) + LONGEST_PAUSE;
+    let again = Instant(1) + MAX_BACKOFF;
     assert_eq!(start(&mut transfers, &members, again).and_then(|fetch| fetch.from.id), absent.from.id, "it may hold it by now");
     assert_eq!(transfers.drop_want(ContentHash([1; 32])), [ClientCall(7)], "who waits still waits");
 }
@@ -303,9 +303,9 @@ fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
     let (members, mut transfers, payload) = (members(4), Transfers::default(), missing(1, PARALLEL_FROM));
     transfers.want_as_repair(payload.clone(), &[1, 2, 3, 4].map(node), NonZeroU64::MIN, Instant(0));
     let running: Vec<_> =
-        (0..4).filter_map(|n| start(&mut transfers, &members, Instant(0) + WIDENING * n)).map(|fetch| fetch.transfer).collect();
+        (0..4).filter_map(|n| start(&mut transfers, &members, Instant(0) + RAMP_UP_INTERVAL * n)).map(|fetch| fetch.transfer).collect();
     assert_eq!((running.len(), transfers.take_hurried()), (MAX_THROTTLED - 1, vec![]));
-    transfers.want(payload, &[], None, Instant(0) + WIDENING * 4);
+    transfers.want(payload, &[], None, Instant(0) + RAMP_UP_INTERVAL * 4);
     assert_eq!(transfers.take_hurried(), running);
     transfers.check();
 }

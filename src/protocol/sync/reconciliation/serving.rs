@@ -1,9 +1,9 @@
 //! The responder's side of set reconciliation: answers the requests of peers that are searching for the records in
 //! which they differ from this node.
 //!
-//! The search takes several calls, so this node keeps a session for each such peer (`PeerPlace` in the code). A session
-//! can hold a copy of this node's sketch, which is an invertible Bloom lookup table (IBLT) of 128 KiB. The number of
-//! sessions is therefore limited.
+//! The search takes several calls, so this node keeps a session for each such peer. A session can hold a copy of this
+//! node's sketch, which is an invertible Bloom lookup table (IBLT) of 128 KiB. The number of sessions is therefore
+//! limited.
 //!
 //! 1. At most [`MAX_SERVED`] peers have a session at once. A session ends when its peer finishes or starts over. If all
 //!    sessions are in use, a new peer may replace a session that has been idle for [`IDLE_TIMEOUT`].
@@ -32,22 +32,22 @@ use crate::wire::{
 
 /// Most reconciliations served at once. Each keeps a sketch of 128 KiB.
 pub const MAX_SERVED: usize = 4;
-/// If a peer does not use its place for so long, another peer may take it. A call and its answer travel in less.
+/// If a peer does not use its session for so long, another peer may take it. A call and its answer travel in less.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most items read for one answer: about 50 ms of a core's time.
 pub(super) const MAX_SCANNED: usize = 65_536;
 
 /// How many items a scan takes from the store at a time.
 const SCAN_PAGE: usize = 1024;
-/// The refusal for a peer that finds no place. It says when to come back.
+/// The refusal for a peer that gets no session. It says when to come back.
 pub const BUSY: Refusal = Refusal::Busy { retry_after: 1 };
 
 #[derive(Debug)]
-struct PeerPlace {
+struct PeerSession {
     number: u32,
     /// Whether this node had met the peer when it came.
     met: bool,
-    /// The sketch as it was when the place was given; `None` if the peer needs none.
+    /// The sketch as it was when the session began; `None` if the peer needs none.
     sketch: Option<Sketch>,
     used: Instant,
 }
@@ -55,65 +55,65 @@ struct PeerPlace {
 /// The peers that reconcile with this node.
 #[derive(Debug, Default)]
 pub struct Served {
-    places: BTreeMap<NodeId, PeerPlace>,
+    sessions: BTreeMap<NodeId, PeerSession>,
 }
 
 impl Served {
-    /// A peer begins. If there is a place, a copy of the sketch is kept for the peer under that number. Returns whether
-    /// there was one.
+    /// A peer begins. If a session is free, a copy of the sketch is kept for the peer under that number. Returns
+    /// whether there was one.
     pub fn open(&mut self, (peer, met): (NodeId, bool), number: u32, sketch: &Sketch, now: Instant) -> bool {
         self.close(peer);
         let free = self.make_room(met, now);
         if free {
-            self.places.insert(peer, PeerPlace { number, met, sketch: Some(sketch.clone()), used: now });
+            self.sessions.insert(peer, PeerSession { number, met, sketch: Some(sketch.clone()), used: now });
         }
         free
     }
 
     /// A peer goes on, or asks for something that needs no kept sketch.
     pub fn enter(&mut self, (peer, met): (NodeId, bool), now: Instant) -> Result<(), Refusal> {
-        if let Some(place) = self.places.get_mut(&peer) {
-            place.used = now;
+        if let Some(session) = self.sessions.get_mut(&peer) {
+            session.used = now;
             return Ok(());
         }
         if !self.make_room(met, now) {
             return Err(BUSY);
         }
-        self.places.insert(peer, PeerPlace { number: 0, met, sketch: None, used: now });
+        self.sessions.insert(peer, PeerSession { number: 0, met, sketch: None, used: now });
         Ok(())
     }
 
     /// Cells of the sketch kept under that number.
     pub fn cells(&mut self, peer: NodeId, request: &CellsRequest, now: Instant) -> Result<CellsAnswer, Refusal> {
-        let place = self.places.get_mut(&peer).filter(|place| place.number == request.sketch).ok_or(BUSY)?;
-        place.used = now;
-        let cells = place.sketch.as_ref().and_then(|sketch| sketch.cells().get(request.from..request.to)).ok_or(BUSY)?;
+        let session = self.sessions.get_mut(&peer).filter(|session| session.number == request.sketch).ok_or(BUSY)?;
+        session.used = now;
+        let cells = session.sketch.as_ref().and_then(|sketch| sketch.cells().get(request.from..request.to)).ok_or(BUSY)?;
         Ok(CellsAnswer { cells: cells.to_vec() })
     }
 
     /// A peer is done.
     pub fn close(&mut self, peer: NodeId) {
-        self.places.remove(&peer);
+        self.sessions.remove(&peer);
     }
 
     fn make_room(&mut self, met: bool, now: Instant) -> bool {
-        // A stranger can take a place only from another stranger.
-        let of_its_kind = |place: &PeerPlace| met || !place.met;
+        // A stranger can take a session only from another stranger.
+        let of_its_kind = |session: &PeerSession| met || !session.met;
         let most = if met { MAX_SERVED } else { MAX_SERVED / 2 };
-        let is_full = |places: &BTreeMap<NodeId, PeerPlace>| {
-            places.len() >= MAX_SERVED || places.values().filter(|place| of_its_kind(place)).count() >= most
+        let is_full = |sessions: &BTreeMap<NodeId, PeerSession>| {
+            sessions.len() >= MAX_SERVED || sessions.values().filter(|session| of_its_kind(session)).count() >= most
         };
-        if is_full(&self.places) {
-            let longest = self.places.iter().filter(|(_, place)| of_its_kind(place)).min_by_key(|(_, place)| place.used);
-            let idle = longest.filter(|(_, place)| now.since(place.used) >= IDLE_TIMEOUT).map(|(peer, _)| *peer);
+        if is_full(&self.sessions) {
+            let longest = self.sessions.iter().filter(|(_, session)| of_its_kind(session)).min_by_key(|(_, session)| session.used);
+            let idle = longest.filter(|(_, session)| now.since(session.used) >= IDLE_TIMEOUT).map(|(peer, _)| *peer);
             idle.into_iter().for_each(|peer| self.close(peer));
         }
-        !is_full(&self.places)
+        !is_full(&self.sessions)
     }
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.places.len() <= MAX_SERVED, "no more reconciliations are served than said");
+        assert!(self.sessions.len() <= MAX_SERVED, "no more reconciliations are served than said");
     }
 }
 
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fifth_waits_until_a_place_is_free_or_idle() {
+    fn a_fifth_peer_waits_until_a_session_is_free_or_idle() {
         let (mut served, kept) = (Served::default(), sketch(64, []));
         (1..5).for_each(|n| assert!(served.open((node(n), true), 1, &kept, Instant(0))));
         assert!(!served.open((node(5), true), 1, &kept, Instant(SECOND)));
@@ -252,11 +252,11 @@ mod tests {
     }
 
     #[test]
-    fn strangers_leave_half_of_the_places_to_those_that_were_met() {
+    fn half_of_the_sessions_are_reserved_for_verified_members() {
         let (mut served, now) = (Served::default(), Instant(0));
         assert_eq!([1, 2, 3].map(|n| served.enter((node(n), false), now).is_ok()), [true, true, false]);
         assert_eq!([4, 5, 6].map(|n| served.enter((node(n), true), now).is_ok()), [true, true, false]);
         assert_eq!(served.enter((node(7), false), Instant(2 * SECOND)), Ok(()), "a stranger was idle");
-        assert!(served.places.contains_key(&node(4)) && served.places.contains_key(&node(5)));
+        assert!(served.sessions.contains_key(&node(4)) && served.sessions.contains_key(&node(5)));
     }
 }

@@ -42,7 +42,7 @@ pub(super) struct Landing {
 
 /// A peer's request.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct OpenRequest {
     /// Where the answer goes; `None` if the request is a duplicate.
     pub(super) back: Option<(Generation, OwnCall)>,
     pub(super) kind: Kind,
@@ -51,7 +51,7 @@ pub(super) struct Asked {
     /// The host knew then that the guest is expelled.
     pub(super) is_expelled: bool,
     /// The page of a snapshot that it asks for, if it does.
-    pub(super) stretch: Option<SnapshotRequest>,
+    pub(super) range: Option<SnapshotRequest>,
 }
 
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub(super) struct Host {
     pub(super) fetches: BTreeSet<TransferId>,
     pub(super) landings: BTreeMap<TransferId, Landing>,
     /// Requests that wait for their answer.
-    pub(super) asked: BTreeMap<PeerCall, Asked>,
+    pub(super) asked: BTreeMap<PeerCall, OpenRequest>,
     /// Clients that wait, with the payload that their upload pins.
     pub(super) clients: BTreeMap<ClientCall, Option<ContentHash>>,
     /// Each record as the core last asked to persist it, until it is durable.

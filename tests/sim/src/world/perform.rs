@@ -11,7 +11,7 @@ use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, Requ
 use gossip_cdn_protocol::{BlobId, Command, Content, Input, Output, Persist};
 use rand::RngExt;
 
-use super::host::Asked;
+use super::host::OpenRequest;
 use super::promises::Promise;
 use super::{BOOTSTRAP_HOST, CHECKED_IN_LARGE_WORLD, CONNECT_TIMEOUT, Event, Generation, JOIN_TIMEOUT};
 use super::{SMALL_WORLD, WRITTEN_OUT, World, micros};
@@ -317,12 +317,12 @@ impl World {
     }
 
     /// Fails if a page of a snapshot leaves out a record that is durable and may leave.
-    fn check_page(&mut self, number: usize, stretch: SnapshotRequest, page: &SnapshotAnswer) {
+    fn check_page(&mut self, number: usize, range: SnapshotRequest, page: &SnapshotAnswer) {
         let Some(core) = &self.hosts[number].core else { return };
         let records = core.records();
-        let (after, next) = (stretch.after.map(|after| records.key(after)), page.next.map(|next| records.key(next)));
+        let (after, next) = (range.after.map(|after| records.key(after)), page.next.map(|next| records.key(next)));
         let covers = |key: &RecordKey| {
-            (stretch.first..=stretch.last).contains(&key.hash.partition())
+            (range.first..=range.last).contains(&key.hash.partition())
                 && after.is_none_or(|after| *key > after)
                 && next.is_none_or(|next| *key <= next)
         };
@@ -428,13 +428,13 @@ impl World {
         let host = &mut self.hosts[to];
         host.next_peer_call += 1;
         let call = PeerCall(host.next_peer_call);
-        let stretch = if let Request::Snapshot(stretch) = &request.body { Some(*stretch) } else { None };
-        host.asked.insert(call, Asked { back, kind: request.body.kind(), stretch, is_hostile, is_expelled });
+        let range = if let Request::Snapshot(range) = &request.body { Some(*range) } else { None };
+        host.asked.insert(call, OpenRequest { back, kind: request.body.kind(), range, is_hostile, is_expelled });
         self.input(to, Input::Request(call, request));
     }
 
     fn answer(&mut self, number: usize, call: PeerCall, answer: Result<Envelope<Answer>, Refusal>) {
-        let Some(Asked { back, kind, stretch, is_hostile, is_expelled }) = self.hosts[number].asked.remove(&call) else {
+        let Some(OpenRequest { back, kind, range, is_hostile, is_expelled }) = self.hosts[number].asked.remove(&call) else {
             self.checker.fail(format!("n{number} answers a request twice, or one that nobody made"));
             return;
         };
@@ -462,8 +462,8 @@ impl World {
                 return;
             }
         };
-        if let (Some(stretch), Ok(Envelope { body: Answer::Snapshot(page), .. })) = (stretch, &result) {
-            self.check_page(number, stretch, page);
+        if let (Some(range), Ok(Envelope { body: Answer::Snapshot(page), .. })) = (range, &result) {
+            self.check_page(number, range, page);
         }
         if let Ok(envelope) = &mut result {
             let mut said = wire::said_in_answer(&mut envelope.body);

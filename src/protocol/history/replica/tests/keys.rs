@@ -16,7 +16,7 @@ fn what_was_told_and_is_forgotten_by_a_crash_is_delivered_under_its_name_and_no_
     net.until("it is durable", |net| net.histories()[2].contains(&first));
     let told = net.say(2, Channel::Ordered).expect("taken");
     net.with(2, |replica, world, out| replica.on_deadline(world, out));
-    let is_handed_over = |parcel: &Parcel| matches!(parcel, Parcel::Call { from: 2, asked: Asked::HandOver, .. });
+    let is_handed_over = |parcel: &Parcel| matches!(parcel, Parcel::Call { from: 2, purpose: HistoryPurpose::HandOver, .. });
     while let Some(place) = net.parcels.iter().position(is_handed_over) {
         let parcel = net.parcels.swap_remove(place);
         net.deliver(parcel);

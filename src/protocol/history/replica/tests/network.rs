@@ -16,13 +16,13 @@ pub(super) enum Parcel {
         to: usize,
         number: u64,
         call: HistoryCall,
-        asked: Asked,
+        purpose: HistoryPurpose,
     },
     Answer {
         from: usize,
         to: usize,
         answer: Option<HistoryAnswer>,
-        asked: Asked,
+        purpose: HistoryPurpose,
     },
     /// What an exchange shows `to` about the history of `from`.
     Meeting {
@@ -41,7 +41,7 @@ pub(super) struct Host {
     pub(super) disk: Disk,
     pub(super) unsynced: VecDeque<Vec<HistoryChange>>,
     /// Calls without an answer yet: the calling host, and what the call is about.
-    open: BTreeMap<u64, (usize, Asked)>,
+    open: BTreeMap<u64, (usize, HistoryPurpose)>,
     pub(super) accepted: BTreeSet<MessageId>,
 }
 
@@ -142,8 +142,8 @@ impl Net {
         let host = &mut self.hosts[place];
         host.replica = None;
         host.unsynced.clear();
-        for (_, (asker, asked)) in std::mem::take(&mut host.open) {
-            self.parcels.push(Parcel::Answer { from: place, to: asker, answer: None, asked });
+        for (_, (asker, purpose)) in std::mem::take(&mut host.open) {
+            self.parcels.push(Parcel::Answer { from: place, to: asker, answer: None, purpose });
         }
     }
 
@@ -162,19 +162,19 @@ impl Net {
     fn perform(&mut self, from: usize, effect: Effect) {
         match effect {
             Effect::Persist(changes) => self.hosts[from].unsynced.push_back(changes),
-            Effect::Call(to, call, asked) => {
+            Effect::Call(to, call, purpose) => {
                 let json = serde_json::to_vec(&call).expect("serialises");
                 let call: HistoryCall = serde_json::from_slice(&json).expect("reads back");
                 assert_eq!(call.ask.validate(horizon()), Ok(()), "what is said is valid");
                 self.next += 1;
-                self.parcels.push(Parcel::Call { from, to: place_of(to), number: self.next, call, asked });
+                self.parcels.push(Parcel::Call { from, to: place_of(to), number: self.next, call, purpose });
             }
             Effect::Answer(call, answer) => {
-                if let Some((to, asked)) = self.hosts[from].open.remove(&call.0) {
+                if let Some((to, purpose)) = self.hosts[from].open.remove(&call.0) {
                     let json = serde_json::to_vec(&answer).expect("serialises");
                     let answer: HistoryAnswer = serde_json::from_slice(&json).expect("reads back");
                     assert_eq!(answer.validate(horizon()), Ok(()), "what is answered is valid");
-                    self.parcels.push(Parcel::Answer { from, to, answer: Some(answer), asked });
+                    self.parcels.push(Parcel::Answer { from, to, answer: Some(answer), purpose });
                 }
             }
             Effect::Accepted(id) => {
@@ -217,16 +217,16 @@ impl Net {
 
     pub(super) fn deliver(&mut self, parcel: Parcel) {
         match parcel {
-            Parcel::Call { from, to, number, call, asked } => {
+            Parcel::Call { from, to, number, call, purpose } => {
                 if self.hosts[to].replica.is_none() {
-                    self.parcels.push(Parcel::Answer { from: to, to: from, answer: None, asked });
+                    self.parcels.push(Parcel::Answer { from: to, to: from, answer: None, purpose });
                     return;
                 }
-                self.hosts[to].open.insert(number, (from, asked));
+                self.hosts[to].open.insert(number, (from, purpose));
                 self.with(to, |replica, world, out| replica.on_call(world, id(from), PeerCall(number), call, out).expect("reads"));
             }
-            Parcel::Answer { from, to, answer, asked } => {
-                self.with(to, |replica, world, out| replica.on_answer(world, id(from), asked, answer, out));
+            Parcel::Answer { from, to, answer, purpose } => {
+                self.with(to, |replica, world, out| replica.on_answer(world, id(from), purpose, answer, out));
             }
             Parcel::Meeting { from, to, fingerprint, head } => {
                 self.with(to, |replica, world, out| match head {
@@ -240,8 +240,8 @@ impl Net {
     /// Loses a parcel. If a caller waits for it, the caller hears that there is no answer.
     fn lose(&mut self, parcel: Parcel) {
         match parcel {
-            Parcel::Call { from, to, asked, .. } => self.parcels.push(Parcel::Answer { from: to, to: from, answer: None, asked }),
-            Parcel::Answer { from, to, asked, answer: Some(_) } => self.parcels.push(Parcel::Answer { from, to, answer: None, asked }),
+            Parcel::Call { from, to, purpose, .. } => self.parcels.push(Parcel::Answer { from: to, to: from, answer: None, purpose }),
+            Parcel::Answer { from, to, purpose, answer: Some(_) } => self.parcels.push(Parcel::Answer { from, to, answer: None, purpose }),
             Parcel::Answer { answer: None, .. } => self.deliver(parcel),
             Parcel::Meeting { .. } => {}
         }

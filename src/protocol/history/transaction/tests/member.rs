@@ -13,7 +13,7 @@ use crate::history::epoch::MAX_VOTERS;
 use crate::history::memory::MemoryHistory;
 use crate::history::message::Channel;
 use crate::history::message::tests::message;
-use crate::history::replica::{self, Asked, Network, Replica, World};
+use crate::history::replica::{self, HistoryPurpose, Network, Replica, World};
 use crate::history::rpc::{Ask, HistoryAnswer, HistoryCall, Known, Update, UpdateMe};
 use crate::model::ids::NodeId;
 use crate::model::record::tests::node;
@@ -96,7 +96,7 @@ impl Member {
         rest
     }
 
-    fn is_answered(&mut self, asked: Asked, answer: Option<HistoryAnswer>) -> Vec<replica::Effect> {
+    fn is_answered(&mut self, asked: HistoryPurpose, answer: Option<HistoryAnswer>) -> Vec<replica::Effect> {
         let did = self.with(|replica, world, out| replica.on_answer(world, node(OTHER), asked, answer, out));
         self.seals(did)
     }
@@ -106,7 +106,7 @@ impl Member {
     }
 
     /// A member that asked the founder for what it lacks and waits for the answer, with what it asked.
-    fn waiting() -> (Self, Asked) {
+    fn waiting() -> (Self, HistoryPurpose) {
         let mut member = Self::new();
         let did = member.with(|replica, world, out| replica.on_deadline(world, out));
         let Some(replica::Effect::Call(_, _, versions)) = did.last().cloned() else { panic!("{did:?}") };

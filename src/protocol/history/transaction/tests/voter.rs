@@ -10,7 +10,9 @@ use crate::history::disk::{HistoryChange, Remembered};
 use crate::history::epoch::Epoch;
 use crate::history::message::tests::message;
 use crate::history::message::{Body, Channel, Frontier, MAX_BODY, Message};
-use crate::history::ordered::{ALONE, Ballot, Batch, Entry, LONGEST_SILENCE, Ordered, OrderedEffect, PARTICIPATION, SILENCE, Step, Vote};
+use crate::history::ordered::{
+    Ballot, Batch, ELECTION_TIMEOUT, Entry, MAX_ELECTION_TIMEOUT, Ordered, OrderedEffect, PARTICIPATION, Step, TAKEOVER_SLOTS, Vote,
+};
 use crate::model::calls::PeerCall;
 use crate::model::ids::NodeId;
 use crate::model::record::tests::node;
@@ -223,7 +225,7 @@ fn start_sent_awaits_confirmations() {
     assert_eq!(did, to_both(&start));
     assert_eq!(voter.persisted, [HistoryChange::Promise(ballot(1, ME))], "it confirms for itself, durably");
     assert_eq!(voter.state(), State::StartedTransaction);
-    assert!(voter.now.0 >= u64::try_from(SILENCE.as_micros()).expect("short"), "not before a silence");
+    assert!(voter.now.0 >= u64::try_from(ELECTION_TIMEOUT.as_micros()).expect("short"), "not before a silence");
 }
 
 #[test]
@@ -262,7 +264,7 @@ fn without_a_majority_in_time_it_rolls_back_and_tries_again_after_a_pause_that_g
         pauses.push(voter.now.since(since));
         assert_eq!(voter.state(), State::StartedTransaction, "and is tried again");
     }
-    assert!(pauses[0] >= 2 * SILENCE && pauses[4] >= LONGEST_SILENCE && pauses[5] < 2 * LONGEST_SILENCE, "{pauses:?}");
+    assert!(pauses[0] >= 2 * ELECTION_TIMEOUT && pauses[4] >= MAX_ELECTION_TIMEOUT && pauses[5] < 2 * MAX_ELECTION_TIMEOUT, "{pauses:?}");
 }
 
 #[test]
@@ -309,7 +311,7 @@ fn a_voter_whose_messages_stand_alone_coordinates_itself() {
     }
     takes(&mut voter, 101, batch(ME, 101));
     takes(&mut voter, 102, batch(OTHER, 1));
-    for slot in 103..=u64::from(ALONE) + 102 {
+    for slot in 103..=u64::from(TAKEOVER_SLOTS) + 102 {
         assert_eq!(voter.machine.coordinator(), Some(node(OTHER)), "another had one in between: {slot}");
         takes(&mut voter, slot, batch(ME, slot - 1));
     }
