@@ -1,9 +1,9 @@
 //! Conditional writes: compare-and-swap (CAS) on a blob, decided through the consensus log (proposal 0026).
 //!
 //! When several clients race to take a lock with `If-None-Match: *`, exactly one succeeds. A node evaluates the
-//! client's precondition against its own record, which may be stale, so it only proposes the new version in an ordered
-//! message (`propose`). When the message is delivered, every node compares it with the blob's last conditional write
-//! and reaches the same decision (`decide`).
+//! client's precondition against its own copy of the blob's metadata. That copy may be stale, so the node does not
+//! apply the write directly, but appends it to the log as a proposal (`propose`). When the proposal is delivered, every
+//! node compares it with the blob's last conditional write and reaches the same decision (`decide`).
 //!
 //! 1. A write succeeds if and only if the proposing node had seen the blob's last successful conditional write. So each
 //!    successful write supersedes the previous one.

@@ -11,8 +11,10 @@
 //! | [`ordered`] | Multi-Paxos, with leader election |
 //! | [`replica`] | combines both channels with delivery, catch-up and reconfiguration |
 //!
-//! Each machine can run alone. [`message`] and [`epoch`] define their shared values, [`disk`] what a node stores, and
-//! [`rpc`] the calls between nodes. [`chain`] hashes the decided slots.
+//! Each state machine can run on its own. There is no log compaction or truncation: every node keeps the whole log.
+//!
+//! [`message`] and [`epoch`] define the shared types, [`disk`] what a node stores, and [`rpc`] the calls between nodes.
+//! [`chain`] hashes the decided slots.
 
 mod asking;
 pub mod causal;

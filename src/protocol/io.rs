@@ -1,7 +1,7 @@
-//! The inputs and outputs of the core: its contract with the runtime and the simulator.
+//! The input and output types through which the runtime, or the simulator, drives the protocol core.
 //!
-//! The runtime reports the result of a call, a disk write (persist) or a transfer with an [`Input`] that carries the id
-//! from the [`Output`].
+//! The core requests a call, a disk write (persist) or a download with an [`Output`] that has an id. The runtime later
+//! reports the result with an [`Input`] that has the same id.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -130,13 +130,13 @@ pub enum Refusal {
         retry_after: u32,
     },
     /// The core has ended, and the shell is about to build a new one.
-    #[error("this node of the cluster {cluster:?} temporarily cannot read or write its store")]
+    #[error("this node (cluster {cluster:?}) temporarily cannot read or write its store")]
     Stopped {
         /// This node's cluster.
         cluster: String,
     },
     /// The request claims to come from this node itself.
-    #[error("the sender of the message has this node's own id")]
+    #[error("the sender of the message has the same node id as the receiver")]
     FromSelf,
     /// The network is closed, and the sender does not belong to it.
     #[error(transparent)]

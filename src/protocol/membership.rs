@@ -1,4 +1,4 @@
-//! Membership and failure detection, based on SWIM with the Lifeguard extensions.
+//! Cluster membership and the failure detector, based on SWIM with the Lifeguard extensions.
 //!
 //! A member that this node can reach neither directly nor through other members ([`probing`]) becomes suspect. It
 //! refutes the suspicion with a higher incarnation number, or is declared dead when the suspicion times out. As in
@@ -619,10 +619,10 @@ impl Membership {
     /// Asserts what must hold at all times. Walks the members only while they are few, because this runs after every
     /// input.
     pub fn check(&self) {
-        assert!(self.peers.len() <= MAX_MEMBERS, "the list is bounded");
-        assert!(self.live.len() + self.absent.len() <= self.peers.len(), "nobody is live and absent");
-        assert!(self.calls.len() <= self.deaths.len(), "only suspects are called");
-        assert!(self.recent.len() <= self.peers.len(), "news are of members");
+        assert!(self.peers.len() <= MAX_MEMBERS, "the number of members must not exceed MAX_MEMBERS");
+        assert!(self.live.len() + self.absent.len() <= self.peers.len(), "a member must not be both live and absent");
+        assert!(self.calls.len() <= self.deaths.len(), "only suspect members may have a call scheduled");
+        assert!(self.recent.len() <= self.peers.len(), "recent changes must refer to known members");
         self.live.check();
         self.acquaintance.check(self.live.len());
         if self.peers.len() <= MAX_WALKED {
@@ -632,19 +632,19 @@ impl Membership {
 
     /// Asserts what must hold of each member.
     pub fn check_each(&self) {
-        assert!(!self.peers.contains_key(&self.me.id), "a node is not its own peer");
+        assert!(!self.peers.contains_key(&self.me.id), "a node must not list itself as a peer");
         let mut fingerprint = hash_of(&self.hasher, &self.me);
         for (id, Peer { member, hash, address_taken, suspicion, .. }) in &self.peers {
             let (state, id) = (member.state, *id);
             fingerprint = fingerprint.wrapping_add(*hash);
-            assert_eq!(self.deaths.contains(id), state == MemberState::Suspect, "exactly the suspects have a deadline");
-            assert_eq!(suspicion.is_some(), state == MemberState::Suspect, "exactly the suspects have suspecters");
-            assert!(!self.calls.contains(id) || state == MemberState::Suspect, "only suspects are called");
-            assert_eq!(self.live.contains(id), state.is_live(), "exactly the live are picked");
+            assert_eq!(self.deaths.contains(id), state == MemberState::Suspect, "all suspects, and no others, have a timeout");
+            assert_eq!(suspicion.is_some(), state == MemberState::Suspect, "all suspects, and no others, have a suspicion");
+            assert!(!self.calls.contains(id) || state == MemberState::Suspect, "only suspect members may have a call scheduled");
+            assert_eq!(self.live.contains(id), state.is_live(), "the live list must contain exactly the live members");
             let tried = matches!(state, MemberState::Dead | MemberState::Left) && !address_taken;
-            assert_eq!(self.absent.contains(id), tried, "exactly the dead and gone are tried, where they can be");
+            assert_eq!(self.absent.contains(id), tried, "a member must be retried if and only if it is down and its address is not reused");
         }
-        assert_eq!(fingerprint, self.fingerprint, "the fingerprint is the sum of the claims");
+        assert_eq!(fingerprint, self.fingerprint, "the fingerprint must equal the sum of the members' hashes");
     }
 }
 

@@ -1,4 +1,4 @@
-//! A node: all state machines of the protocol behind one function.
+//! The top-level state machine of a node, which combines all parts of the protocol behind one entry point.
 //!
 //! [`Node::handle`] dispatches an input to the state machine that it concerns, and then does the work that has become
 //! due: calls, payload transfers, push gossip (rumors) and write acknowledgements (acks). The crate documentation

@@ -1,8 +1,8 @@
-//! Placement: replication of payloads.
+//! Replica placement: decides which nodes store each payload (file content), and maintains the replication factor.
 //!
-//! Every node stores all records, but the bytes of a payload are stored only by its **keepers**. The replication factor
-//! (the `copies` setting) says how many keepers there are, and [rendezvous hashing](crate::model::rendezvous) selects
-//! them.
+//! Replicas are full copies; there is no erasure coding. Every node stores all metadata records, but the bytes of a
+//! payload are stored only by its **keepers**. The replication factor (the `copies` setting) says how many keepers
+//! there are, and [rendezvous hashing](crate::model::rendezvous) selects them.
 //!
 //! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the capacity of nodes
 //! and enforces quotas. Beside it, [`transfer`] schedules downloads from peers and [`acks`] counts the copies of a

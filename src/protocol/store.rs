@@ -1,4 +1,5 @@
-//! The core's read-only view of the disk: one synchronous trait, implemented by the real store and by the simulator.
+//! The synchronous trait through which the protocol core reads from disk. The real store and the simulator both
+//! implement it.
 //!
 //! Writes are not part of the trait. They are outputs ([`crate::io::Output::Persist`]) that complete asynchronously, so
 //! the core never waits for a write.

@@ -4,6 +4,9 @@
 //! carry it to other nodes within moments. Every second, each node also compares a hash of its records with a random
 //! peer. This detects whatever the rumors missed, and set [`reconciliation`] repairs the difference. A node that lacks
 //! most records copies a [`snapshot`] first.
+//!
+//! There is no read repair, read quorum or hinted handoff. A read uses the node's own record, and a node that was down
+//! catches up through anti-entropy.
 
 pub(crate) mod merge;
 pub mod reconciliation;

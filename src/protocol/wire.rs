@@ -8,7 +8,7 @@
 //! | `c` | cluster | | `m` | fingerprint of the member list |
 //! | `n` | node id of the sender, in answers | | `b` | the message itself |
 //! | `i` | incarnation of the sender | | `s` | number of a sketch kept for the peer |
-//! | `o` | the sender is occupied: it wants no cells | `f` | fingerprint of the message history |
+//! | `o` | the sender is occupied, so send no sketch | | `f` | fingerprint of the message history |
 //! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of grants |
 //! | `l` | fingerprint of the layout | | | |
 //!
@@ -207,7 +207,7 @@ pub enum BodyError {
     #[error("{0}")]
     Number(#[from] BeyondHorizon),
     /// A list has more entries than its bound, or not as many as it must.
-    #[error("a list has the wrong length: {found} entries, with a limit of {bound}")]
+    #[error("a list in the message has an invalid length (found {found} entries, allowed {bound})")]
     TooMany {
         /// Entries found.
         found: usize,
@@ -215,7 +215,7 @@ pub enum BodyError {
         bound: usize,
     },
     /// Items out of order.
-    #[error("the items are out of order")]
+    #[error("a list or range in the message is not in ascending order")]
     Unordered,
 }
 

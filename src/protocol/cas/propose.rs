@@ -1,4 +1,4 @@
-//! Proposes the conditional writes of this node's clients, and answers the clients.
+//! Submits clients' conditional writes (compare-and-swap) to the consensus log, and replies with the outcome.
 //!
 //! 1. A write is submitted to the history (the replicated log) only while this node believes that a quorum of voters is
 //!    alive. An error before the submission means that nothing has changed. While the outcome of a submitted write is
@@ -9,8 +9,8 @@
 //! 4. If a request has an idempotency key, even a failed precondition is decided through the log. The reason is that an
 //!    earlier attempt of the same request may still be in flight, and may succeed.
 //! 5. A client learns a decision only when it is durable on this node.
-//! 6. A client's timeout does not end its wait before the message with its proposal is durable on this node. Until
-//!    then, only the client's running upload protects the payload from garbage collection.
+//! 6. A request cannot time out until its proposal is durable on this node. Before that, only the open request protects
+//!    the uploaded content from garbage collection.
 
 use std::collections::BTreeSet;
 use std::mem::take;

@@ -1,4 +1,4 @@
-//! The ordered message that carries a conditional write, and the compare-and-swap rule that decides it.
+//! Defines the log message that carries a conditional write, and the compare-and-swap rule that decides its outcome.
 //!
 //! In a closed network the proposer signs the message, so that every node can verify that the proposer may write the
 //! blob.

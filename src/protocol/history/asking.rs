@@ -8,7 +8,7 @@
 //!
 //! 1. One session runs at a time, with one page request in flight. No page is requested while the disk is behind
 //!    (backpressure).
-//! 2. A page is in the source's delivery order, so its content can be delivered immediately.
+//! 2. A page lists messages in the order in which the source delivered them, so they can be delivered immediately.
 //! 3. If a page contains nothing new although the source has more, the next request restarts at the first entry that
 //!    this node lacks. If that page contains nothing new either, the session stops using the source.
 //! 4. A node is **synchronised** when it has everything that a quorum of voters reported. When the node has reason to
@@ -241,7 +241,7 @@ impl Asking {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(!self.synchronised || self.general_at.is_none(), "a node that is to ask is not synchronised");
+        assert!(!self.synchronised || self.general_at.is_none(), "a synchronised node must have no catch-up scheduled");
     }
 }
 

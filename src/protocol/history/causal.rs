@@ -250,7 +250,7 @@ impl Causal {
     /// The epoch in force.
     pub fn epoch(&self) -> &Epoch {
         // The map is never empty: it begins with one epoch, and the last one stays.
-        self.epochs.last_key_value().map_or_else(|| unreachable!("an epoch is in force"), |(_, epoch)| epoch)
+        self.epochs.last_key_value().map_or_else(|| unreachable!("there is always at least one epoch"), |(_, epoch)| epoch)
     }
 
     /// Whether everything in a frontier is delivered here.
@@ -635,12 +635,12 @@ impl Causal {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.pending.len() <= MAX_PENDING + MAX_NAMES + MAX_ORIGINS, "bounded");
-        assert!(self.bytes == 0 || self.pending().any(|message| message.id.origin != self.me), "what is counted is pending");
-        assert!(self.delivered.len() <= MAX_ORIGINS, "as many as may be told");
-        assert!(self.pending.keys().all(|id| !self.is_delivered(*id)), "what is delivered is pending no more");
-        assert!(self.delivered.get(&self.me).is_none_or(|last| *last <= self.sent), "only what was sent is delivered");
-        assert!(self.newest.len() <= self.delivered.len() + self.pending.len() + 1, "one newest message for each origin");
+        assert!(self.pending.len() <= MAX_PENDING + MAX_NAMES + MAX_ORIGINS, "the number of pending messages must stay within its limit");
+        assert!(self.bytes == 0 || self.pending().any(|message| message.id.origin != self.me), "only peers' messages count");
+        assert!(self.delivered.len() <= MAX_ORIGINS, "the number of message origins must not exceed MAX_ORIGINS");
+        assert!(self.pending.keys().all(|id| !self.is_delivered(*id)), "a delivered message must not be pending");
+        assert!(self.delivered.get(&self.me).is_none_or(|last| *last <= self.sent), "an unsent message must not be delivered");
+        assert!(self.newest.len() <= self.delivered.len() + self.pending.len() + 1, "the frontier has one entry per origin");
     }
 }
 

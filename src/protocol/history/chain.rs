@@ -1,5 +1,5 @@
-//! A hash chain over the decided slots. Two nodes have the same hash at a slot only if their logs agree up to that
-//! slot.
+//! A hash chain over the entries (decided slots) of the consensus log, used to detect diverged logs. Two nodes have the
+//! same hash at a slot only if their logs agree up to that slot.
 //!
 //! These hashes are stored on disk and compared between nodes, so the hashed encoding must never change.
 

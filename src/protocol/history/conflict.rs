@@ -1,4 +1,5 @@
-//! The kinds of evidence that another node has, or had, this node's key.
+//! Lists the ways in which a node can discover that another node uses its key, for example after its data folder was
+//! copied or restored from a backup.
 
 use crate::history::message::MessageId;
 use crate::history::ordered::Ballot;
@@ -8,18 +9,18 @@ use crate::model::stamp::Stamp;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     /// A peer has a record with a stamp of this node that this node does not remember.
-    #[error("other nodes have writes from this node, up to timestamp {0}, that are missing from its store")]
+    #[error("this node's store lacks writes that it made earlier and that other nodes have (up to timestamp {0})")]
     UnknownStamp(Stamp),
     /// A peer knows of a later run than this one.
-    #[error("other nodes know this node by incarnation {0}, which is newer than the one in its store")]
+    #[error("other nodes have seen a later run of this node (incarnation {0}) than its own store records")]
     UnknownIncarnation(u64),
     /// Another node has the key, in this run or a later one.
-    #[error("another node has the same key, at {0}")]
+    #[error("the node at {0} uses the same key as this node")]
     Elsewhere(String),
     /// A peer knows a message of this node under a name that this node never gave, or never sent.
-    #[error("other nodes have message {0} from this node, which has no record of sending it")]
+    #[error("other nodes received message {0} from this node, but this node has no record of sending it")]
     UnknownMessage(MessageId),
     /// A peer knows a ballot of this node, or its vote for one, that this node does not remember.
-    #[error("other nodes have this node's vote for ballot {} of {}, but this node has no record of it", .0.round, .0.node)]
+    #[error("this node's store lacks a consensus vote that other nodes received from it (ballot {}, leader {})", .0.round, .0.node)]
     UnknownVote(Ballot),
 }

@@ -1,7 +1,7 @@
-//! Merges the causal and the ordered channel into this node's delivery order.
+//! Merges causally ordered and totally ordered messages into the single sequence that this node delivers to clients.
 //!
-//! The ordered channel is a Paxos log. Each slot (position) holds a batch of messages that the coordinator (the leader)
-//! proposed.
+//! Totally ordered messages come from a Paxos log. Each slot (position) holds a batch of messages that the coordinator
+//! (the leader) proposed.
 //!
 //! 1. A slot is delivered after all earlier slots, and after the causal dependencies of its messages. These
 //!    dependencies always arrive: the coordinator had delivered them before it proposed the batch, and every correct
@@ -99,7 +99,7 @@ impl Delivery {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.number <= self.index, "an ordered message has a place too");
-        assert!(self.decided.front().is_none_or(|(slot, _)| *slot == self.slot + 1), "slots are delivered in order");
+        assert!(self.number <= self.index, "the count of ordered messages must not exceed the count of delivered messages");
+        assert!(self.decided.front().is_none_or(|(slot, _)| *slot == self.slot + 1), "log slots must be delivered in order");
     }
 }

@@ -1,5 +1,5 @@
-//! The storage interface of the history (the replicated message log): the changes to write to disk, and the state to
-//! read back after a restart.
+//! The storage interface of the replicated message log (the history). It defines the changes that a node writes to
+//! disk, and the state that it reads back after a restart.
 //!
 //! 1. The changes in one disk write (a `Persist`) are applied atomically, and writes become durable in the order
 //!    requested.

@@ -1,4 +1,4 @@
-//! An in-memory history store, for tests and the simulator.
+//! An in-memory store for the replicated message log, used by tests and the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +79,7 @@ impl MemoryHistory {
                 tables.accepted.insert(slot, accepted);
             }
             HistoryChange::Decide(slot, batch, epoch) => {
-                assert_eq!(slot, tables.slots.keys().next_back().map_or(1, |last| last + 1), "slots are decided in order");
+                assert_eq!(slot, tables.slots.keys().next_back().map_or(1, |last| last + 1), "log slots must be decided in order");
                 let link = tables.links.get(&(slot - 1)).map_or(Link::START, |(link, _)| *link).then(&batch);
                 let accepted = tables.accepted.get(&slot).filter(|accepted| accepted.batch == batch);
                 tables.links.insert(slot, (link, accepted.map(|accepted| accepted.ballot)));
@@ -87,13 +87,13 @@ impl MemoryHistory {
                 tables.slots.insert(slot, (batch, epoch));
             }
             HistoryChange::Deliver(place, message) => {
-                assert_eq!(place.index, tables.places.len() as u64 + 1, "places are given in order");
+                assert_eq!(place.index, tables.places.len() as u64 + 1, "delivery indexes must be consecutive");
                 // A withheld message with this name may be a different one, until the two are compared.
                 if !tables.withheld.contains(&message.id) {
                     tables.kept.remove(&message.id);
                 }
                 let last = tables.last.insert((message.id.channel, message.id.origin), message.id.sequence);
-                assert!(message.follows(last.unwrap_or(0)), "an origin's messages are delivered in their order");
+                assert!(message.follows(last.unwrap_or(0)), "each node's messages must be delivered in sequence order");
                 tables.indexes.insert(place.id, place.index);
                 tables.places.insert(place.index, place);
                 tables.messages.insert(message.id, message);

@@ -73,7 +73,7 @@ impl FromStr for MessageId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || NameError::new(text, "a message, written c<sequence>.<node id> or o<sequence>.<node id>");
+        let bad = || NameError::new(text, "a message id of the form c<sequence>.<node id> or o<sequence>.<node id>");
         let (head, origin) = text.split_once('.').ok_or_else(bad)?;
         let (channel, digits) = match head.strip_prefix('c') {
             Some(digits) => (Channel::Causal, digits),
@@ -174,25 +174,25 @@ pub enum MessageError {
     MediaTypeTooLong,
     /// The frontier names the message itself or a later one of its origin, an ordered message of another origin, or
     /// more than [`MAX_FRONTIER`] messages.
-    #[error("a message depends on messages that cannot precede it")]
+    #[error("a message has too many dependencies, or depends on a message that cannot precede it")]
     InvalidFrontier,
     /// Sequence numbers begin at 1.
-    #[error("a message has no sequence number")]
+    #[error("a message has sequence number 0, but sequence numbers start at 1")]
     NoSequence,
     /// A message or a name is where only the other channel's belong.
-    #[error("a message or message id belongs to the wrong channel")]
+    #[error("a causal message appears where an ordered message is expected, or the reverse")]
     WrongChannel,
     /// A number is greater than any node can have reached.
     #[error("{0}")]
     Number(#[from] BeyondHorizon),
     /// RFC 3339 cannot express the time at which it was sent.
-    #[error("a message was sent after the year 9999")]
+    #[error("the timestamp of a message is later than the year 9999")]
     SentBeyondEnd,
     /// A list has more entries than one call may have.
-    #[error("a list has more entries than one call allows")]
+    #[error("a list in the request or response has too many entries")]
     TooMany,
     /// Bytes that are valid text must travel as text, so that equal messages are written alike.
-    #[error("the body of a message is text but is encoded as base64")]
+    #[error("a message body that is valid UTF-8 must be sent as text, not as base64")]
     NotCanonical,
 }
 

@@ -1,8 +1,11 @@
-//! The ordered channel: Multi-Paxos consensus on which batch of messages fills each slot of the log.
+//! Total order broadcast with Multi-Paxos (the ordered channel): nodes agree on a batch of messages for each slot
+//! (position) of the log.
 //!
 //! The algorithm is from Lamport, "Paxos Made Simple" (2001), with its steps named like those of a transaction. The
-//! leader is called the **coordinator** and the acceptors are **voters**. Leader election is phase 1: a coordinator
-//! prepares once for a slot and all later slots of the epoch, and then proposes one slot at a time.
+//! leader is called the **coordinator** and the acceptors are **voters**. An epoch is one configuration of voters.
+//! Leader election is Paxos phase 1: a voter with waiting messages starts a ballot if the leader is silent for too long
+//! ([`ELECTION_TIMEOUT`]). One election covers all remaining slots of the epoch, so the winner only runs phase 2, for
+//! one slot at a time.
 //!
 //! | step | Paxos | | step | Paxos |
 //! |---|---|---|---|---|
@@ -358,7 +361,7 @@ impl Ordered {
     }
 
     fn record(&mut self, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
-        debug_assert_eq!(slot, self.decided + 1, "slots are decided in order");
+        debug_assert_eq!(slot, self.decided + 1, "log slots must be decided in order");
         self.decided = slot;
         if self.has_accepted_durably(slot, &batch) {
             self.foreseen = slot;
@@ -521,13 +524,13 @@ impl Ordered {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.waiting.len() <= 2 * MAX_WAITING, "bounded");
-        assert!(self.handed.keys().all(|id| self.waiting.contains_key(id)), "only what waits was handed over");
+        assert!(self.waiting.len() <= 2 * MAX_WAITING, "the number of waiting messages must stay within its limit");
+        assert!(self.handed.keys().all(|id| self.waiting.contains_key(id)), "a message forwarded to the leader must still be waiting");
         self.forwarded.check(&self.waiting);
-        assert!(self.accepted.keys().all(|slot| *slot > self.decided), "what is decided is no longer open");
-        assert!(self.promised <= self.seen, "what was promised was heard of");
+        assert!(self.accepted.keys().all(|slot| *slot > self.decided), "accepted batches must be kept only for undecided slots");
+        assert!(self.promised <= self.seen, "the promised ballot must not exceed the highest ballot seen");
         if let Some(coordinator) = &self.coordinator {
-            assert!(self.promised >= Some(coordinator.ballot), "a coordinator confirms for itself");
+            assert!(self.promised >= Some(coordinator.ballot), "a leader must have promised its own ballot");
         }
     }
 }

@@ -159,8 +159,8 @@ impl Reconfiguration {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.candidates.len() <= MAX_CANDIDATES, "bounded");
-        assert!(self.sealing.as_ref().is_none_or(|sealing| sealing.epoch > self.sealed), "a sealed epoch stays sealed");
+        assert!(self.candidates.len() <= MAX_CANDIDATES, "the number of candidates must not exceed MAX_CANDIDATES");
+        assert!(self.sealing.as_ref().is_none_or(|sealing| sealing.epoch > self.sealed), "an epoch must not be sealed twice");
     }
 }
 

@@ -1,24 +1,24 @@
-//! One node's replica of the message history (the replicated log): the causal channel, the ordered channel and their
-//! supporting state machines, behind one interface.
+//! One node's replica of the message log (the history). It combines causal broadcast, Multi-Paxos and their supporting
+//! state machines behind one interface.
 //!
 //! | state machine | responsibility |
 //! |---|---|
-//! | [`Causal`], [`Ordered`] | the two channels |
+//! | [`Causal`], [`Ordered`] | the two channels: causal broadcast and Multi-Paxos |
 //! | `Delivery` | merges them into this node's delivery order |
 //! | `SendQueue` | batches outgoing messages for each peer |
 //! | `Asking`, `Sending` | catch-up: fetch and serve missing history |
 //! | `Reconfiguration` | changes the set of voters |
 //! | `Forks` | detects peers whose log has diverged |
 //!
-//! There is no log compaction: every node keeps the whole history.
+//! There is no log compaction or truncation: every node keeps the whole history.
 //!
 //! Invariants:
 //!
 //! 1. Each history has a random id, and nodes that started separately can belong to different histories. A node
 //!    exchanges no messages or log entries with the nodes of another history.
 //! 2. A node that belongs to no history stores its clients' messages, and sends them after it joins one.
-//! 3. A node switches to another history only on an operator's command, or if, as far as it knows, nothing has been
-//!    decided or delivered in its current history.
+//! 3. A node switches to another history only on an operator's command, or if it believes its current history to be
+//!    empty.
 //! 4. After startup a node is fenced until it has caught up: it does not vote, and it stores its clients' messages
 //!    without sending them. See `fence`.
 //! 5. An action that depends on a change to the durable state waits until that change is on disk. Disk writes are
@@ -127,7 +127,7 @@ pub enum Full {
     #[error("too many messages are waiting for delivery")]
     Pending,
     /// The node is about to belong to another history.
-    #[error("the node is joining a history")]
+    #[error("this node is still joining the network's message history")]
     Joining,
 }
 
@@ -544,8 +544,8 @@ impl Replica {
         self.asking.check();
         self.sending.check();
         self.reconfiguration.check();
-        assert_eq!(self.forks.last.slot, self.ordered.decided(), "every decided slot is in the chain");
-        assert!(self.founding.is_some() || self.delivery.index() == 0, "without a history nothing is delivered");
+        assert_eq!(self.forks.last.slot, self.ordered.decided(), "the hash chain must end at the last decided slot");
+        assert!(self.founding.is_some() || self.delivery.index() == 0, "a node must join a history before it delivers messages");
     }
 }
 

@@ -1,6 +1,6 @@
-//! The RPCs between replicas of a history, and their answers.
+//! Request and response types of the RPCs that replicate the message log (the history).
 //!
-//! Every call carries the id of its history. A node that belongs to another history refuses the call.
+//! Every request carries the id of its history. A node that belongs to another history refuses the request.
 
 mod parts;
 

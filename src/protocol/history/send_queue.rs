@@ -1,4 +1,5 @@
-//! The send queue: batches the messages and decided slots for a peer while an earlier call to that peer is in flight.
+//! The send queue of the message log. While a call to a peer is in flight, further messages and consensus decisions for
+//! that peer are batched into the next call.
 //!
 //! 1. One call to a peer is in flight at a time, so a burst of messages costs only a few calls. As an exception, this
 //!    node's own messages to a voter may use a second concurrent call, to reduce their latency.
@@ -95,8 +96,8 @@ impl SendQueue {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.waiting.len() <= MAX_QUEUES && self.urgent.len() <= MAX_QUEUES, "bounded");
-        assert!(self.under_way.values().all(|count| (1..=MAX_UNDER_WAY).contains(count)), "so many and no more");
+        assert!(self.waiting.len() <= MAX_QUEUES && self.urgent.len() <= MAX_QUEUES, "the number of send queues is limited");
+        assert!(self.under_way.values().all(|count| (1..=MAX_UNDER_WAY).contains(count)), "the calls in flight per peer are limited");
     }
 }
 

@@ -63,7 +63,7 @@ impl Sending {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.served.len() <= MAX_SERVED, "no more are served than said");
+        assert!(self.served.len() <= MAX_SERVED, "the number of peers being served must not exceed MAX_SERVED");
     }
 }
 

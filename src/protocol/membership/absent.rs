@@ -1,5 +1,5 @@
-//! Reconnection to members that are dead or have left. They are retried forever, because any network partition may
-//! heal.
+//! Reconnects, with exponential backoff, to members that are dead or have left. They are retried forever, because any
+//! network partition may heal.
 //!
 //! 1. At most one absent member is tried per `TRY_INTERVAL` (one second).
 //! 2. Each absent member has its own backoff, which grows up to [`super::retry::MAX_BACKOFF`].

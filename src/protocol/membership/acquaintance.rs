@@ -3,12 +3,12 @@
 //! Any node can send a member list, and one message can name ten thousand members that do not exist. Such entries must
 //! not fill the disk or crowd out the real peers.
 //!
-//! 1. A member that has answered a call at its address is **met**. All others are **strangers**. A member that changes
-//!    its address is a stranger until it answers at the new one.
-//! 2. Only met members are stored on disk, so members loaded at startup count as met.
-//! 3. A node normally picks met members as peers. However, half of the gossip exchanges go to strangers, and a
-//!    selection of several peers includes one stranger, so that the strangers that really exist are soon verified.
-//! 4. If the member list is full, a new member replaces a stranger. A met member is never evicted.
+//! 1. A member is **verified** (`met` in the code) once it has answered a call at its current address. Until then it is
+//!    **unverified** (a `stranger`).
+//! 2. Only verified members are stored on disk, so members loaded at startup count as verified.
+//! 3. A node normally picks verified members as peers. However, half of the gossip exchanges go to unverified members,
+//!    and a selection of several peers includes one of them. So the members that really exist are soon verified.
+//! 4. If the member list is full, a new member replaces an unverified one. A verified member is never evicted.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -92,7 +92,7 @@ impl Acquaintance {
     pub(super) fn check(&self, live: usize) {
         self.met.check();
         self.unmet.check();
-        assert_eq!(self.met.len() + self.unmet.len(), live, "every live member is met or not");
+        assert_eq!(self.met.len() + self.unmet.len(), live, "every live member must be listed as either verified or unverified");
     }
 }
 

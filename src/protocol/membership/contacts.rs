@@ -1,4 +1,5 @@
-//! Seed addresses that are not members: bootstrap nodes, and addresses that an operator introduced.
+//! Tracks the seed addresses through which this node discovers members: bootstrap nodes, and addresses that an operator
+//! has added.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -105,7 +106,7 @@ impl Contacts {
     }
 
     pub(crate) fn check(&self) {
-        assert!(self.introduced.len() <= MAX_CONTACTS, "the list is bounded");
+        assert!(self.introduced.len() <= MAX_CONTACTS, "the number of introduced addresses must not exceed MAX_CONTACTS");
     }
 }
 

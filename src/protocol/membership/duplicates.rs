@@ -5,11 +5,12 @@
 //! saw. The remedy is the same as with `--restored`: keep the blobs and generate a new key.
 //!
 //! 1. A node sends its timestamps and incarnation numbers only after they are durable, and its address is fixed while
-//!    the process runs. So each of the following is evidence that another node has used its key. (a) A record contains
-//!    a write by this node that its own store does not know. (b) A claim (a gossiped membership entry) gives this node
-//!    a higher incarnation than it has. (c) A claim gives this node another address, with an incarnation that it has
-//!    had since it last started. (d) A peer has seen a message, ballot or vote from this node that is not on its disk.
-//!    A crash, a change of address or being falsely declared dead causes none of these.
+//!    the process runs. So a crash, a change of address or a false report of its death never looks like a duplicate.
+//!    Each of the following is evidence that another node has used the key:
+//!    - A record contains a write by this node that is missing from this node's store.
+//!    - A claim (a gossiped membership entry) shows this node with a higher incarnation than it has reached.
+//!    - A claim shows this node at another address, with an incarnation from the current run.
+//!    - A peer has seen a message, ballot or vote from this node that is not on this node's disk.
 //! 2. Claims with an incarnation from before the node last started are not evidence, because the node may have
 //!    restarted at another address.
 //! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most

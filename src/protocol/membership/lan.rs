@@ -117,7 +117,7 @@ impl Lan {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.neighbours.len() <= MAX_NEIGHBOURS, "the table is bounded");
+        assert!(self.neighbours.len() <= MAX_NEIGHBOURS, "the number of neighbours must not exceed MAX_NEIGHBOURS");
     }
 }
 

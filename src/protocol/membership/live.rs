@@ -1,4 +1,4 @@
-//! The live members as a dense list, so that sampling k random peers takes time proportional to k.
+//! Random peer sampling: keeps the live members in an array, so that picking k of them takes O(k) time.
 //!
 //! The list also defines an overlay graph for broadcasts, which is the same on all nodes that know the same members.
 //! With `n` nodes sorted by id, the node at position `i` forwards to `d` successors, at positions `d * i`, `d * i + 1`,
@@ -81,7 +81,7 @@ impl Live {
     }
 
     pub(super) fn check(&self) {
-        assert_eq!(self.ids.len(), self.places.len(), "everybody has one place");
+        assert_eq!(self.ids.len(), self.places.len(), "every live member must have exactly one index entry");
     }
 }
 

@@ -130,7 +130,7 @@ impl Probes {
     }
 
     pub(crate) fn check(&self) {
-        assert_eq!(self.stages.len(), self.deadlines.len(), "every probe has an end");
+        assert_eq!(self.stages.len(), self.deadlines.len(), "every probe must have a deadline");
     }
 }
 

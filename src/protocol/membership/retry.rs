@@ -1,4 +1,4 @@
-//! Backoff for a node that does not answer: it is retried forever, at growing intervals.
+//! Exponential backoff with jitter for calls to a node that does not answer. The node is retried forever.
 
 use std::time::Duration;
 

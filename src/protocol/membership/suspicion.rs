@@ -1,5 +1,5 @@
-//! The suspicion timeout: how long a member that is suspected of having failed has to refute the suspicion before it is
-//! declared dead. The timeout shrinks with each further node that suspects the member too (a confirmation).
+//! The failure detector's suspicion timeout. A suspected member is declared dead unless it refutes the suspicion within
+//! this time. The timeout shrinks with each further node that suspects the member too (a confirmation).
 //!
 //! The formula is from Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
 //! Detection" (arXiv 1707.00788, section IV-B). C is the number of confirmations received, and K the number expected:

@@ -1,9 +1,9 @@
-//! The trust model: which unsigned statements a node believes from which peer.
+//! The trust model: defines which information a node accepts from a peer without a signature.
 //!
 //! In a closed network, every node belongs to an owner. The founder is the owner who created the network, and all other
 //! owners are guests. The founder decides whether a guest's nodes may vote in the consensus on the message history.
 //!
-//! | a node of | is believed about |
+//! | the peer belongs to | accepted without a signature |
 //! |---|---|
 //! | this node's owner, or the founder | everything: it is **trusted** |
 //! | a guest that may vote | the message history, and the state of that guest's nodes |

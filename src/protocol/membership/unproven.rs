@@ -1,8 +1,8 @@
 //! Limits calls to unverified addresses, to prevent amplification attacks.
 //!
 //! A node calls every member that it hears of, and asks other nodes to probe that member too. Without a limit, one
-//! forged membership message could make the whole network flood a victim's address. An address is unverified until the
-//! member that is said to be there has answered at it, or until a trusted member has signed it as its own.
+//! forged membership message could make the whole network flood a victim's address. An address becomes verified when
+//! the expected member answers at it, or when a trusted member signs it as its own address.
 //!
 //! 1. An unverified address may receive a burst of [`MAX_BURST`] calls, and then one call per [`CALL_INTERVAL`]. The
 //!    limit applies to the address, whichever peer asks for the call and whichever node id it gives. Calls never stop

@@ -91,16 +91,16 @@ pub enum NotAdmitted {
     #[error("the invitation has already been used: create a new one with `gossip-cdn invite`")]
     Used,
     /// Its owner has [`MAX_NODES_OF_GUEST`] already.
-    #[error("the node's owner already has {MAX_NODES_OF_GUEST} nodes, which is the limit for a guest")]
+    #[error("the node's owner already has {MAX_NODES_OF_GUEST} nodes, which is the limit for a guest (an invited owner)")]
     TooMany,
     /// It calls with a key that it has replaced.
-    #[error("the node has replaced this key with --new-key, so this is an old copy of its data folder")]
+    #[error("the node's key was replaced with --new-key, so the node is running from an old copy of its data folder")]
     OldKey,
     /// It or its owner is out.
     #[error("the node was expelled from this network")]
     Expelled,
     /// The called node itself is out.
-    #[error("the called node was expelled from its network and refuses all requests")]
+    #[error("the receiving node was expelled from its network and refuses all requests")]
     Outside,
 }
 

@@ -1,4 +1,4 @@
-//! The ids that match an asynchronous result to its request, and the address of a call.
+//! Correlation ids, which match an asynchronous result to its request, and the type that names the target of a call.
 
 use crate::model::ids::NodeId;
 

@@ -1,4 +1,5 @@
-//! The values of a write: the change to a blob, its optional precondition, and the decision about a conditional write.
+//! Types that describe a write: the change to a blob, an optional precondition such as `If-Match`, and the outcome of a
+//! conditional write.
 
 use std::fmt;
 use std::sync::Arc;

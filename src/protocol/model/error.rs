@@ -1,4 +1,4 @@
-//! The error that any read or write of the store can return.
+//! The error type for failed reads and writes of the local store.
 
 /// The store failed. The core stops; the shell opens the store anew and builds a new core.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,4 +1,5 @@
-//! Grants: the permissions of a client in a closed network, with an expiry time.
+//! Access tokens and shared links in a closed network. A grant is the set of permissions that a client has, with an
+//! expiry time.
 //!
 //! 1. An access token is a grant signed by the issuing node. Other nodes need only the issuer's public key to verify
 //!    it, so a new token works everywhere immediately.
@@ -201,7 +202,7 @@ impl FromStr for Rights {
     fn from_str(text: &str) -> Result<Self, NameError> {
         text.split(',').try_fold(Self(0), |rights, name| {
             let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
-            right.map(|right| Self(rights.0 | right as u8)).ok_or_else(|| NameError::new(name, "a right: read, write, delete or admin"))
+            right.map(|right| Self(rights.0 | right as u8)).ok_or_else(|| NameError::new(name, "one of read, write, delete or admin"))
         })
     }
 }
@@ -217,7 +218,7 @@ impl FromStr for GrantId {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         let id = u64::from_str_radix(text, 16).ok().map(Self).filter(|id| id.to_string() == text);
-        id.ok_or_else(|| NameError::new(text, "the id of a token: 16 lower-case hexadecimal digits"))
+        id.ok_or_else(|| NameError::new(text, "a token id (16 lower-case hexadecimal digits)"))
     }
 }
 

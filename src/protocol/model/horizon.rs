@@ -34,7 +34,7 @@ pub struct Horizon {
 
 /// A number that no node can have reached yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the number {0} is too high: no node can have reached it yet")]
+#[error("the counter value {0} is implausibly high")]
 pub struct BeyondHorizon(pub u64);
 
 impl Horizon {

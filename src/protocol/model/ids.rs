@@ -1,4 +1,4 @@
-//! The ids of nodes, blobs and payloads. Version ids are in [`crate::model::version`].
+//! Identifier types for nodes, blobs and payloads (file contents). Version ids are in [`crate::model::version`].
 //!
 //! Every id has one canonical text form, so that two nodes never store the same thing under different names: GUIDs are
 //! lowercase with hyphens, and hashes are lowercase hexadecimal.

@@ -1,4 +1,4 @@
-//! Items: the 16-byte digests of records that set reconciliation compares.
+//! Computes the 16-byte digest, called an item, that represents a blob's metadata record during anti-entropy.
 //!
 //! An item is a keyed 64-bit hash of the blob's GUID, followed by a keyed 64-bit hash of the record's versions. Equal
 //! items mean equal records, unless two hashes collide. A collision hides a difference only until the record changes

@@ -1,4 +1,4 @@
-//! The contract between the core and the store about local copies of payloads.
+//! Retention rules for payloads (file contents): which local copies the store must keep, and which it may evict.
 //!
 //! A copy is either **kept** (a replica that counts towards the replication factor) or **cache**. A store must follow
 //! these rules:

@@ -1,6 +1,6 @@
-//! The layout: the replicated input from which every node computes where payloads are stored. It consists of the
-//! network's settings, such as the replication factor, and each node's offer, which states its capacity and its zone
-//! (failure domain).
+//! The layout: the cluster map from which every node computes where payloads (file contents) are stored. It consists of
+//! the network's settings, such as the replication factor, and each node's offer, which states its capacity and its
+//! zone (failure domain).
 //!
 //! 1. The settings and each node's offer are last-writer-wins registers. The value with the higher serial number wins,
 //!    so layouts merge to the same result in any order.
@@ -49,7 +49,7 @@ impl FromStr for CopyCount {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = |_| NameError::new(text, "a number of copies from 1 to 255, or all");
+        let bad = |_| NameError::new(text, "a valid number of copies (1 to 255, or `all`)");
         if text == "all" { Ok(Self::All) } else { text.parse().map(Self::Of).map_err(bad) }
     }
 }
@@ -121,7 +121,7 @@ impl Layout {
     /// A number that is equal for equal layouts; `None` with the default settings, so that those cost no traffic.
     pub fn fingerprint(&self) -> Option<u32> {
         self.settings.filter(|settings| *settings != NetworkSettings::default())?;
-        let hash = blake3::hash(&serde_json::to_vec(self).expect("all keys are texts"));
+        let hash = blake3::hash(&serde_json::to_vec(self).expect("the layout serializes to JSON because all map keys are strings"));
         hash.as_bytes().first_chunk().copied().map(u32::from_be_bytes)
     }
 }
@@ -195,9 +195,9 @@ pub enum NoPlace {
     #[error("This node is being drained and does not accept uploads. Use another node.")]
     Draining,
     /// So many nodes would need room.
-    #[error("Fewer than {0} nodes have room for this upload. Delete blobs, or add a node.")]
+    #[error("Fewer than {0} nodes have enough free space for this upload. Delete blobs, or add a node.")]
     NetworkFull(usize),
     /// A guest would use more than it gives.
-    #[error("Your blobs and their copies would use {} bytes, but your nodes contribute only {}. Delete blobs, or raise --space.", .0.uses, .0.gives)]
+    #[error("Your blobs and their copies would use {} bytes, but your nodes contribute only {} bytes. Delete blobs, or raise --space.", .0.uses, .0.gives)]
     BeyondShare(Contribution),
 }

@@ -1,5 +1,5 @@
-//! Members, and claims about them. A claim states a member's address, incarnation number and state. This module defines
-//! which of two claims takes precedence.
+//! The entries of the membership list. Nodes gossip these entries as claims, each of which states a member's address,
+//! incarnation number and state. This module defines which of two claims takes precedence.
 //!
 //! The order is that of SWIM (Das, Gupta, Motivala, DSN 2002, section 4.2): a higher incarnation number overrides a
 //! lower one, and at the same incarnation, dead overrides suspect and suspect overrides alive. There are two more
@@ -91,7 +91,7 @@ pub enum MemberError {
     #[error("the address of a member is not a base URL such as http://127.0.0.1:7701")]
     InvalidAddress,
     /// An incarnation that no node can have reached.
-    #[error("the incarnation of a member is impossible: {0}")]
+    #[error("a member has an invalid incarnation number: {0}")]
     InvalidIncarnation(#[from] BeyondHorizon),
 }
 

@@ -53,16 +53,16 @@ pub enum ObjectError {
     #[error("a bucket name must have 3 to 63 lowercase letters, digits, hyphens and dots, and must look like a host name")]
     Bucket,
     /// Browsers and proxies resolve `.` and `..`, and XML cannot carry most control characters.
-    #[error("a key may have up to {MAX_KEY} bytes, no path segment . or .., and no control characters except tabs and line breaks")]
+    #[error("a key must not exceed {MAX_KEY} bytes, or contain a `.` or `..` segment or a control character other than tab, CR or LF")]
     Key,
     /// Beyond [`MAX_HEADERS`].
     #[error("the headers of an object must not exceed {MAX_HEADERS} bytes in total")]
     HeadersTooLarge,
     /// A node sends these headers to browsers, so another owner's node must not choose them freely.
-    #[error("the object has a header that cannot be stored or that contains a control character")]
+    #[error("a header of the object is not supported, or contains a control character")]
     Header,
     /// The GUID and the key do not belong together.
-    #[error("this GUID belongs to a key in a bucket, and can only be written through that key")]
+    #[error("this GUID identifies an object in a bucket; write to the object by its bucket and key instead")]
     Misplaced,
 }
 

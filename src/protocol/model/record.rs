@@ -1,8 +1,9 @@
-//! Records: the live versions of one blob, and conflict resolution between them. A version is live until a later write
-//! supersedes it.
+//! A blob's metadata record, and conflict resolution between concurrent writes. The record holds every version of the
+//! blob that no later write has superseded.
 //!
 //! A record is a multi-value register, a state-based CRDT (Shapiro et al., INRIA RR-7506). Concurrent writes are all
-//! kept as siblings, and readers see one deterministic winner. A delete is a version too, a tombstone.
+//! kept as siblings, and readers see one deterministic winner. A delete is stored as a version too, called a tombstone.
+//! Tombstones are never garbage-collected.
 //!
 //! 1. No version in a record supersedes another one in it, according to their vector clocks.
 //! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order versions arrive.

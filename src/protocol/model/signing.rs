@@ -68,7 +68,7 @@ impl From<SecretKey> for [u8; 32] {
 
 impl fmt::Debug for SecretKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the secret half of {}", self.public())
+        write!(f, "the secret key for public key {}", self.public())
     }
 }
 

@@ -1,5 +1,5 @@
-//! The sketch of a set: a rateless invertible Bloom lookup table (IBLT), from which two nodes compute their set
-//! difference at a cost proportional to that difference.
+//! A rateless invertible Bloom lookup table (IBLT), here called a sketch. Two nodes compare sketches to find the
+//! difference between their sets, at a cost proportional to that difference.
 //!
 //! A sketch is a sequence of cells (the paper's coded symbols). The items of the set are 16-byte digests of records.
 //!

@@ -57,7 +57,7 @@ impl FromStr for Stamp {
     fn from_str(text: &str) -> Result<Self, NameError> {
         let digits = Some(text).filter(|text| text.len() == 16 && is_lower_hex(text));
         let bits = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        bits.map(Self).ok_or_else(|| NameError::new(text, "a stamp of 16 lower-case hexadecimal digits"))
+        bits.map(Self).ok_or_else(|| NameError::new(text, "a timestamp of 16 lower-case hexadecimal digits"))
     }
 }
 

@@ -1,4 +1,5 @@
-//! The summary of a record set, which anti-entropy compares to detect and locate differences.
+//! Hashes that summarise all of a node's records. Anti-entropy compares the summaries of two nodes to detect and locate
+//! differences.
 //!
 //! The summary has three parts, all updated incrementally. The root is a hash of the whole set, and shows whether two
 //! sets differ. The [`Sketch`], an invertible Bloom lookup table, identifies up to about 2800 differences. For larger
@@ -43,7 +44,7 @@ impl Root {
     }
 
     fn remove(&mut self, item: Item) {
-        debug_assert!(self.count > 0, "an item leaves a set that is empty");
+        debug_assert!(self.count > 0, "an item cannot be removed from an empty set");
         self.sum = self.sum.wrapping_sub(item.bits());
         self.count = self.count.saturating_sub(1);
     }
@@ -59,7 +60,7 @@ impl FromStr for Root {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || NameError::new(text, "a root, written <32 hexadecimal digits>.<count>");
+        let bad = || NameError::new(text, "a root hash of the form <32 hexadecimal digits>.<count>");
         let (sum, count) = text.split_once('.').filter(|(sum, _)| sum.len() == 32).ok_or_else(bad)?;
         Ok(Self { sum: u128::from_str_radix(sum, 16).map_err(|_| bad())?, count: count.parse().map_err(|_| bad())? })
     }

@@ -1,4 +1,4 @@
-//! Vector clocks (version vectors), which record the writes that a write had seen and so detect concurrent writes.
+//! Vector clocks (version vectors), which tell whether one write happened before another or the two were concurrent.
 //!
 //! They follow Fidge (1988) and Mattern (1989), except that a node's entry is the [`Stamp`] (hybrid logical clock
 //! timestamp) of its last write instead of a counter. A counter value could be reused after a crash or a restore from

@@ -1,5 +1,5 @@
-//! Versions: one write of one blob, either a payload or the tombstone of a delete. [`crate::model::record`] resolves
-//! conflicts between versions.
+//! Blob versions. Each write creates a version, which either describes the new content or is a tombstone that marks a
+//! delete. [`crate::model::record`] resolves conflicts between versions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,7 +43,7 @@ impl FromStr for VersionId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || NameError::new(text, "a version, written <stamp in 16 hexadecimal digits>.<node id>");
+        let bad = || NameError::new(text, "a version id of the form <16 hexadecimal digits>.<node id>");
         let (stamp, origin) = text.split_once('.').ok_or_else(bad)?;
         Ok(Self { stamp: stamp.parse().map_err(|_| bad())?, origin: origin.parse().map_err(|_| bad())? })
     }
@@ -117,31 +117,31 @@ pub struct Version {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// Its stamp must be its origin's entry in its clock.
-    #[error("the version's timestamp does not match its origin's entry in its vector clock")]
+    #[error("a blob version's timestamp differs from the writing node's entry in the version's vector clock")]
     StampNotInClock,
     /// What it covers must be older than it is.
-    #[error("the version's timestamp is not the greatest entry of its vector clock")]
+    #[error("a blob version's timestamp is not the latest timestamp in its vector clock")]
     StampNotGreatest,
     /// No write could follow it for a long time, or ever.
-    #[error("the version's timestamp is more than a hundred years in the future")]
+    #[error("a blob version's timestamp is more than 100 years in the future")]
     StampBeyondHorizon,
     /// Beyond [`MAX_SIZE`].
-    #[error("the payload of a version is larger than a pebibyte")]
+    #[error("a blob's content is larger than 1 PiB")]
     TooLarge,
     /// Media type or file name beyond [`MAX_TEXT`].
-    #[error("the media type or file name of a version is longer than {MAX_TEXT} bytes")]
+    #[error("a blob's media type or file name is longer than {MAX_TEXT} bytes")]
     TextTooLong,
     /// A control character in a media type or file name: users cannot type it, and it takes six bytes of JSON.
-    #[error("the media type or file name of a version contains a control character")]
+    #[error("a blob's media type or file name contains a control character")]
     ControlCharacter,
     /// Its bucket, key or headers break a rule.
     #[error(transparent)]
     Object(#[from] ObjectError),
     /// A record without versions says nothing.
-    #[error("a record has no version")]
+    #[error("a blob's metadata record contains no versions")]
     NoVersion,
     /// Beyond [`crate::model::record::MAX_BYTES`].
-    #[error("a record is larger than 1 MiB")]
+    #[error("a blob's metadata record is larger than 1 MiB")]
     RecordTooLarge,
 }
 

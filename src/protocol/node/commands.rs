@@ -82,7 +82,7 @@ impl<S: Store> Node<S> {
         let written = Written { blob, version: version.id(), payload: version.content.payload().cloned(), replaced, copies: 1 };
         let mut record = before.clone();
         let changed = record.insert(version);
-        debug_assert!(changed && record.versions().len() == 1, "a write covers everything it has seen");
+        debug_assert!(changed && record.versions().len() == 1, "a write must supersede every version in the record");
         if record_size(&record) > MAX_BYTES {
             return Ok(Err(WriteError::HistoryTooLong));
         }

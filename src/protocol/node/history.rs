@@ -1,5 +1,5 @@
-//! Connects the message history to the rest of the node: turns the replica's effects into calls and disk writes, and
-//! answers clients.
+//! Connects the replicated message log (the history) to the rest of the node. This module requests the calls and disk
+//! writes that the log needs, and replies to clients.
 //!
 //! 1. All changes to the history that one input causes are written to disk in one atomic commit.
 //! 2. A client that sends a message receives exactly one reply. A client that does not wait for delivery receives it

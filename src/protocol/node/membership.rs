@@ -177,7 +177,7 @@ impl<S: Store> Node<S> {
             return;
         };
         let reply = result.and_then(|id| {
-            self.membership.member(id).cloned().ok_or_else(|| CallError::Malformed("it is missing from its own list".into()))
+            self.membership.member(id).cloned().ok_or_else(|| CallError::Malformed("the peer is missing from its own member list".into()))
         });
         out.push(Output::Reply(call, Reply::Introduce(reply)));
     }

@@ -199,9 +199,9 @@ impl<S: Store> Node<S> {
             }
         };
         if envelope.version != VERSION || envelope.cluster != self.cluster {
-            self.misbehaved(envelope.sender, Misbehaviour::Foreign, "its answer belongs to another cluster or version".into(), out);
+            self.misbehaved(envelope.sender, Misbehaviour::Foreign, "wrong cluster name or protocol version".into(), out);
             return Err(CallError::Refused(format!(
-                "it belongs to the cluster {:?} and uses protocol version {}",
+                "the peer belongs to the cluster {:?} and uses protocol version {}",
                 envelope.cluster, envelope.version
             )));
         }
@@ -213,7 +213,7 @@ impl<S: Store> Node<S> {
             return Err(CallError::Malformed(error.to_string()));
         }
         if !self.is_from_inside(&envelope) {
-            return Err(CallError::Refused("it does not belong to this closed network".into()));
+            return Err(CallError::Refused("the peer is not a member of this closed network".into()));
         }
         Ok(envelope)
     }
@@ -269,8 +269,8 @@ impl<S: Store> Node<S> {
             (Purpose::Acks(_), Answer::Taken(_)) => {}
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out),
             (purpose, _) => {
-                self.misbehaved(envelope.sender, Misbehaviour::Malformed, "its answer does not match the request".into(), out);
-                self.on_no_answer(now, purpose, CallError::Malformed("its answer does not match the request".into()), out);
+                self.misbehaved(envelope.sender, Misbehaviour::Malformed, "the response does not match the request".into(), out);
+                self.on_no_answer(now, purpose, CallError::Malformed("the response does not match the request".into()), out);
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Connects [`Placement`], payload transfers and acks to the rest of the node.
+//! Connects the replication of payloads (file contents) to the rest of the node: [`Placement`], downloads from peers,
+//! and write acknowledgements (acks).
 //!
 //! This file starts the transfers that are due and handles their results, sends and counts acks, and asks peers which
 //! of them hold a payload.
@@ -134,10 +135,10 @@ impl<S: Store> Node<S> {
                     self.counters.fetches_failed += 1;
                     match error {
                         FetchError::WrongBytes => {
-                            self.misbehaved(holder, Misbehaviour::WrongBytes, format!("its bytes do not match {hash}"), out)
+                            self.misbehaved(holder, Misbehaviour::WrongBytes, format!("the download of {hash} is corrupt"), out)
                         }
                         FetchError::ShortBody => {
-                            self.misbehaved(holder, Misbehaviour::ShortBody, format!("the bytes of {hash} ended early"), out)
+                            self.misbehaved(holder, Misbehaviour::ShortBody, format!("the download of {hash} is truncated"), out)
                         }
                         FetchError::Absent | FetchError::Unreachable | FetchError::Busy | FetchError::Local => {}
                     }

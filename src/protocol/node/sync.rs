@@ -194,7 +194,7 @@ impl<S: Store> Node<S> {
             self.reconciliation.on_told(step, answer, &self.records, &mut self.counters)?
         };
         if !fits {
-            self.misbehaved(peer, Misbehaviour::Malformed, "its answer does not match the request".into(), out);
+            self.misbehaved(peer, Misbehaviour::Malformed, "the response does not match the request".into(), out);
             self.end_reconciliation();
         }
         Ok(())
@@ -306,7 +306,7 @@ impl<S: Store> Node<S> {
                 self.snapshot.on_page(peer, answer.next, changed.len(), now.instant);
             }
             (Question::Partitions | Question::Page(_), _) => {
-                self.misbehaved(peer, Misbehaviour::Malformed, "its answer does not continue the snapshot".into(), out);
+                self.misbehaved(peer, Misbehaviour::Malformed, "the response is not the next page of the requested snapshot".into(), out);
                 self.snapshot.on_failed(peer, false, now.instant);
             }
         }

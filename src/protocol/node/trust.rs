@@ -1,5 +1,5 @@
-//! Trust in a closed network: admission, expulsion, ownership of blobs, and grants. In an open network every node is a
-//! member and nothing is signed.
+//! Enforces access control between the nodes of a closed network: who may join, who is expelled, who may write a blob,
+//! and which tokens are valid. In an open network every node is a member and nothing is signed.
 //!
 //! - Every node of a closed network belongs to an **owner**. The **founder** is the owner who created the network. A
 //!   node trusts the nodes of its own owner and those of the founder.
@@ -217,7 +217,7 @@ impl<S: Store> Node<S> {
                 blob.owner().is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&origin.owner())) || is_planted(Bug::OwnerUnchecked);
             let price = origin.keys().map(|_| allowance::SIGNATURE).sum();
             if !may {
-                self.misbehaved(from, Misbehaviour::Malformed, format!("it sent a version of {blob} that another owner wrote"), out);
+                self.misbehaved(from, Misbehaviour::Malformed, format!("blob {blob} was written by a node of the wrong owner"), out);
             } else if origin.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked) {
                 genuine.insert(version.clone());
             }

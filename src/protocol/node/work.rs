@@ -1,6 +1,6 @@
-//! The background work of a node, in a fixed order, and the function through which it calls peers.
+//! Runs a node's background tasks in a fixed order, and provides the function that they use to call peers.
 //!
-//! The work runs after every input, so nothing waits for the next tick unnecessarily.
+//! The tasks run after every input, so they do not have to wait for the next timer tick.
 
 use crate::io::{CallError, Outbox, Output};
 use crate::model::calls::{OwnCall, Target};

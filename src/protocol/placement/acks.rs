@@ -162,8 +162,8 @@ impl Owed {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert_eq!(self.len, self.owed.values().map(BTreeSet::len).sum::<usize>(), "the count is right");
-        assert!(self.len <= MAX_OWED && self.awaited.len() <= self.len, "the table is bounded");
+        assert_eq!(self.len, self.owed.values().map(BTreeSet::len).sum::<usize>(), "the cached count of acks must be correct");
+        assert!(self.len <= MAX_OWED && self.awaited.len() <= self.len, "the number of pending acks must stay within its limit");
     }
 }
 

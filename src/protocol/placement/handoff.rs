@@ -1,6 +1,7 @@
-//! Handoff: the only way for a node to give up a replica (a kept copy) of a payload that is still referenced. The copy
-//! then becomes cache and may be evicted. The protocol prevents two nodes from each dropping their copy because the
-//! other has one.
+//! Handoff: safely drops a surplus replica, for example during rebalancing. This is the only way for a node to give up
+//! its replica (kept copy) of a payload that is still referenced. The copy then becomes cache and may be evicted. The
+//! protocol prevents two nodes from each dropping their copy because the other has one. It is unrelated to Dynamo's
+//! hinted handoff.
 //!
 //! 1. The node marks its copy as being handed off. While the copy is marked, the node does not confirm it to other
 //!    nodes that want to hand off their own copies.

@@ -218,14 +218,14 @@ impl Parts {
     pub fn check(&self) {
         let mut beyond = None;
         for (start, end) in &self.here {
-            assert!(start < end && *end <= self.size && beyond.is_none_or(|beyond| beyond < *start), "what is here is in order");
+            assert!(start < end && *end <= self.size && beyond.is_none_or(|beyond| beyond < *start), "byte ranges must be disjoint");
             beyond = Some(*end);
         }
         let mut leased: Vec<(u64, u64)> = self.leases.values().map(|lease| (lease.at, lease.end)).filter(|(at, end)| at < end).collect();
         leased.sort_unstable();
-        assert!(leased.windows(2).all(|pair| pair[0].1 <= pair[1].0), "no byte is asked of two");
+        assert!(leased.windows(2).all(|pair| pair[0].1 <= pair[1].0), "no byte may be requested from two peers at once");
         for (at, end) in leased {
-            assert!(self.here.iter().all(|(start, beyond)| *beyond <= at || end <= *start), "nothing that is here is asked for");
+            assert!(self.here.iter().all(|(start, beyond)| *beyond <= at || end <= *start), "received bytes must not be requested");
         }
     }
 }

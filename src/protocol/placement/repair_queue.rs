@@ -1,4 +1,4 @@
-//! The repair queue: the payloads whose replicas this node has to check, and when to check each.
+//! The repair queue: schedules the checks for payloads (file contents) that may have too few or too many replicas.
 //!
 //! 1. A payload stays in the queue until a repair round finds nothing to do for it. Retries use exponential backoff.
 //! 2. When the layout (the replication settings and the nodes' capacities) changes, a sweep checks all payloads, one

@@ -1,4 +1,4 @@
-//! Replica counts: asks peers which of a set of payloads they keep.
+//! Counts the replicas of payloads (file contents) by asking peers which of them they store.
 //!
 //! Peers answer from their index without reading the bytes, and the result can be stale immediately. It guides repair
 //! and informs users. A node never drops a copy because of a replica count alone: that requires a handoff.

@@ -562,16 +562,16 @@ impl Transfers {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.running.len() <= MAX_RUNNING && self.wants.len() <= MAX_WANTS + MAX_WAITERS, "bounded");
+        assert!(self.running.len() <= MAX_RUNNING && self.wants.len() <= MAX_WANTS + MAX_WAITERS, "the number of downloads is limited");
         let open = self.wants.values().filter(|want| want.has_room()).count();
-        assert_eq!(self.ready.len() + self.blocked.len(), open, "who may be asked for is ready, or waits for the end of a transfer");
-        assert!(self.ready.iter().all(|(_, _, hash)| !self.blocked.contains(hash)), "not both");
+        assert_eq!(self.ready.len() + self.blocked.len(), open, "a download that can start a transfer must be ready or blocked");
+        assert!(self.ready.iter().all(|(_, _, hash)| !self.blocked.contains(hash)), "a download must not be both ready and blocked");
         for want in self.wants.values() {
             let most = if want.missing.size >= PARALLEL_FROM { MAX_HOLDERS } else { 1 };
-            assert!(want.running.len() <= most, "one transfer for a payload, a few for a large one");
+            assert!(want.running.len() <= most, "a download must not exceed its limit of parallel transfers");
             let holders: BTreeSet<Option<NodeId>> = want.running.iter().map(|transfer| self.holder(*transfer)).collect();
-            assert_eq!(holders.len(), want.running.len(), "each from another holder");
-            assert!(!holders.contains(&None), "each of them runs");
+            assert_eq!(holders.len(), want.running.len(), "parallel transfers of a payload must use different peers");
+            assert!(!holders.contains(&None), "every transfer that a download lists must be running");
         }
     }
 }

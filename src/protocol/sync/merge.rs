@@ -1,4 +1,4 @@
-//! Merges the records that peers send into local ones, within the size limits of a record.
+//! Merges metadata records received from peers into this node's records, and enforces the size limits of a record.
 //!
 //! [`crate::model::record`] defines the merge itself and the winner of a conflict.
 

@@ -271,9 +271,9 @@ impl Reconciliation {
     /// Asserts what must hold at all times.
     pub fn check(&self) {
         let Some(session) = &self.session else { return };
-        assert!(session.open <= MAX_CALLS_AT_ONCE && session.calls <= MAX_CALLS, "no more calls are made than said");
+        assert!(session.open <= MAX_CALLS_AT_ONCE && session.calls <= MAX_CALLS, "a reconciliation must stay within its call limits");
         // One more answer may exceed the bound.
-        assert!(session.ask.len() <= 2 * MAX_FOUND && session.give.len() <= 2 * MAX_FOUND, "the queues are bounded");
+        assert!(session.ask.len() <= 2 * MAX_FOUND && session.give.len() <= 2 * MAX_FOUND, "the record queues are bounded");
     }
 }
 

@@ -1,5 +1,5 @@
-//! The record set as the protocol core sees it: the records committed to the store, plus an in-memory overlay of
-//! changes that are not durable yet.
+//! Gives the protocol core access to the blobs' metadata records. It combines the records on disk with an in-memory
+//! write buffer (the overlay) of changes that are not durable yet.
 //!
 //! 1. A read by the core sees every change made on this node, durable or not.
 //! 2. The summary (the hashes that anti-entropy compares) always describes the set including the overlay.

@@ -218,14 +218,14 @@ impl RumorQueues {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.news.members.len() <= MAX_QUEUED && self.news.suspicions.len() <= MAX_QUEUED, "news are bounded");
+        assert!(self.news.members.len() <= MAX_QUEUED && self.news.suspicions.len() <= MAX_QUEUED, "the gossip queue is bounded");
         for (peer, queue) in &self.queues {
-            assert_eq!(self.ready.contains(peer), !queue.calling && !queue.is_empty(), "exactly who can be called is ready");
+            assert_eq!(self.ready.contains(peer), !queue.calling && !queue.is_empty(), "ready peers are the idle ones with rumors");
         }
         for queue in self.queues.values() {
             // A batch that was put back may exceed the bound by itself.
-            assert!(queue.keys.len() <= MAX_QUEUED + crate::wire::MAX_RECORDS, "the queue is bounded");
-            assert!(queue.members.len() <= MAX_QUEUED && queue.suspicions.len() <= MAX_QUEUED, "the queue is bounded");
+            assert!(queue.keys.len() <= MAX_QUEUED + crate::wire::MAX_RECORDS, "a peer's rumor queue is bounded");
+            assert!(queue.members.len() <= MAX_QUEUED && queue.suspicions.len() <= MAX_QUEUED, "a peer's rumor queue is bounded");
         }
     }
 }

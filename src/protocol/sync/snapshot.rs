@@ -1,4 +1,4 @@
-//! Snapshots (initial sync): a new node copies records in bulk, from several peers in parallel.
+//! Snapshots (initial sync): a new node copies the blobs' metadata records in bulk, from several peers in parallel.
 //!
 //! If a node has less than half of a peer's records, copying all records is cheaper than finding the missing ones. The
 //! record set is split into 256 partitions by hash, and the same reasoning applies to each partition. So a node that is
@@ -239,14 +239,14 @@ impl Snapshot {
     /// Asserts what must hold at all times.
     pub fn check(&self) {
         let Some(taking) = &self.taking else { return };
-        assert!(taking.sources.len() <= MAX_SOURCES, "the sources are bounded");
+        assert!(taking.sources.len() <= MAX_SOURCES, "a snapshot must use at most MAX_SOURCES peers");
         let under_way = taking.sources.values().filter_map(|source| match source.asked {
             Some(Question::Page(range)) => Some(range),
             Some(Question::Partitions) | None => None,
         });
         let mut ranges: Vec<KeyRange> = taking.todo.iter().flatten().copied().chain(under_way).collect();
         ranges.sort_unstable_by_key(|range| range.first);
-        assert!(ranges.is_sorted_by(|a, b| a.last < b.first), "ranges are disjoint");
+        assert!(ranges.is_sorted_by(|a, b| a.last < b.first), "the key ranges of a snapshot must be disjoint");
     }
 }
 

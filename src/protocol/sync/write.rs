@@ -1,4 +1,4 @@
-//! Creates the version for a client's write, delete or restore.
+//! Creates the new version of a blob when a client writes, deletes or restores it.
 //!
 //! The new version supersedes every version in the record: its vector clock covers theirs, and its hybrid logical clock
 //! stamp is greater. A delete creates a tombstone.

@@ -1,4 +1,4 @@
-//! Tests which payloads a core fetches when more are missing than fit in its transfer queue.
+//! Tests which payloads a node downloads when it lacks more payloads than its download queue can hold.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The message with which two nodes of one owner merge their ledgers of grants.
+//! The message with which two nodes of the same owner synchronise their lists of tokens and S3 key pairs (ledgers).
 
 use serde::{Deserialize, Serialize};
 

@@ -38,10 +38,10 @@ pub struct Heartbeat {
 #[derive(Debug, thiserror::Error)]
 pub enum HeartbeatError {
     /// Longer than [`MAX_DATAGRAM`].
-    #[error("the datagram is too long: {0} bytes")]
+    #[error("the heartbeat datagram is too long ({0} bytes)")]
     TooLong(usize),
     /// Not a heartbeat of any version.
-    #[error("not a heartbeat: {0}")]
+    #[error("the datagram is not a valid heartbeat: {0}")]
     Malformed(#[from] serde_json::Error),
     /// Of another cluster or protocol version.
     #[error("the heartbeat is from another cluster or protocol version")]

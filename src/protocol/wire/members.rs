@@ -1,4 +1,4 @@
-//! Membership messages: member lists, probes, and registration with a bootstrap node.
+//! Wire messages for membership: member lists, failure detector probes, and registration with a bootstrap node.
 
 use std::collections::BTreeSet;
 

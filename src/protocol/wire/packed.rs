@@ -29,7 +29,7 @@ pub(super) fn deserialize<'de, T: Packed, D: Deserializer<'de>>(deserializer: D)
     let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
     let bytes = STANDARD_NO_PAD.decode(text.as_bytes()).map_err(serde::de::Error::custom)?;
     if !bytes.len().is_multiple_of(T::LENGTH) {
-        return Err(serde::de::Error::custom(format_args!("{} bytes, not a multiple of {}", bytes.len(), T::LENGTH)));
+        return Err(serde::de::Error::custom(format_args!("list size {} is not a multiple of {} bytes", bytes.len(), T::LENGTH)));
     }
     Ok(bytes.chunks_exact(T::LENGTH).map(T::unpack).collect())
 }

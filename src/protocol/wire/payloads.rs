@@ -1,4 +1,5 @@
-//! Messages about payloads: acks, queries for holders, and requests for the bytes.
+//! Wire messages for replicating payloads (file contents): acknowledging a write, asking whether a peer has a payload,
+//! and downloading it.
 
 use serde::{Deserialize, Serialize};
 

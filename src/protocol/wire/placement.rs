@@ -1,4 +1,5 @@
-//! Placement messages: replica counts, handoffs and the layout.
+//! Wire messages for replica placement: counting replicas, handing off a surplus replica, and exchanging the cluster
+//! map (the layout).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Anti-entropy messages: the digest that starts an exchange, and the steps of set reconciliation.
+//! Wire messages for anti-entropy: the hashes that two nodes compare, and the requests that find and exchange the
+//! records that differ.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The messages with which a new node copies a snapshot of a peer's records.
+//! Wire messages for the initial sync, in which a new node copies a peer's metadata records in bulk (a snapshot).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Retransmits pending causal messages until they are delivered.
+//! Retransmits the messages of the causal broadcast to voters that have not acknowledged them, until they are
+//! delivered.
 
 use super::{Causal, CausalEffect, LOOKING, MAX_TOLD, PendingMessage, TOLD_BUDGET, Tell, Whom};
 use crate::history::message::{Message, MessageId};

@@ -1,4 +1,4 @@
-//! Runs causal broadcast alone, with random network and disk faults, and checks its five properties.
+//! Tests the five guarantees of causal broadcast in isolation, under random network and disk faults.
 
 use proptest::prelude::*;
 use rand::rngs::ChaCha8Rng;

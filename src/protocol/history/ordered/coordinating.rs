@@ -1,5 +1,5 @@
-//! The coordinator (the Paxos leader, or proposer): wins an election with Start, proposes with Update, and ends with
-//! Commit or Rollback.
+//! The Paxos leader (proposer), here called the coordinator. It runs the leader election (prepare, or Start), proposes
+//! batches (accept, or Update), and counts the votes until it has a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 

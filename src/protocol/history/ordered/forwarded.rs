@@ -1,5 +1,5 @@
-//! Messages that other nodes have forwarded to this node, so that the coordinator (the Paxos leader) puts them into the
-//! log. This node is either the coordinator or relays them to it.
+//! Tracks the messages that other nodes have forwarded to this node for the Paxos leader (the coordinator). If this
+//! node is the leader, it appends them to the log. Otherwise it relays them to the leader.
 //!
 //! 1. The sender forwards a message repeatedly until the message is ordered. If no repetition arrives for
 //!    `FORWARD_TTL`, the message has been ordered elsewhere or cannot be ordered, and this node drops it.
@@ -92,8 +92,8 @@ impl Forwarded {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self, waiting: &BTreeMap<MessageId, Message>) {
-        assert!(self.all.len() <= MAX_WAITING, "bounded");
-        assert!(self.all.keys().all(|id| waiting.contains_key(id)), "every guest waits");
-        assert!(self.bytes == 0 || !self.all.is_empty(), "what is counted waits");
+        assert!(self.all.len() <= MAX_WAITING, "the number of forwarded messages must not exceed MAX_WAITING");
+        assert!(self.all.keys().all(|id| waiting.contains_key(id)), "every forwarded message must be in the waiting list");
+        assert!(self.bytes == 0 || !self.all.is_empty(), "the byte total must be 0 when no forwarded message is waiting");
     }
 }

@@ -1,4 +1,5 @@
-//! The Paxos messages: the coordinator's steps, the voters' answers, ballots, and the batch that a slot decides.
+//! The message types of Paxos: the leader's requests (steps), the acceptors' replies (votes), ballot numbers and
+//! batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

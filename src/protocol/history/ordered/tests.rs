@@ -1,4 +1,4 @@
-//! Runs Multi-Paxos alone, with random network and disk faults.
+//! Tests Multi-Paxos in isolation, under random network and disk faults.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The voter (the Paxos acceptor): decides, from ballot numbers alone, which ballots to confirm and which batches to
-//! accept.
+//! The Paxos acceptor, here called a voter. It compares ballot numbers to decide whether to promise a ballot (phase 1)
+//! and whether to accept a proposed batch (phase 2).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Detects that the replica is behind and starts a catch-up, and reports the replica's own progress to peers.
+//! Starts a catch-up (state transfer) when this node's message log is behind, and tells peers how far the log reaches.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The startup fence: a restarted node stays silent until it knows that its disk has not lost anything that peers have
-//! seen.
+//! The startup fence: a restarted node neither votes nor sends new messages until a quorum confirms that its disk is up
+//! to date. This protects consensus from a node that has lost state (amnesia).
 //!
 //! A disk that was copied or restored from a backup lacks some of its node's messages, Paxos ballots and votes. If the
 //! node reused the ids of the lost messages, peers could deliver different messages under one id. If it forgot a vote,

@@ -1,4 +1,5 @@
-//! Handles inbound calls and answers from other replicas, and limits how many origins unverified peers can introduce.
+//! Handles the requests and responses that other nodes send about the message log. It also limits how many new sender
+//! ids (origins) unverified peers can add to the log.
 
 use std::collections::BTreeMap;
 

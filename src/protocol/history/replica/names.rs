@@ -1,4 +1,4 @@
-//! Assigns sequence numbers, and thus ids, to the ordered messages that this node accepts from its clients.
+//! Assigns sequence numbers, and thus ids, to the messages that this node's clients submit to the consensus log.
 //!
 //! To reduce latency, a node sends a message while its disk is still writing the message. After a crash, peers may
 //! therefore know a message that never reached the disk. The restarted node must not give the same number to a

@@ -1,4 +1,5 @@
-//! Performs the effects of both channels: changes to persist, calls to peers, and deliveries.
+//! Carries out the actions that causal broadcast and Multi-Paxos request: disk writes, calls to peers and message
+//! delivery.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Checks which messages replicas deliver under faults.
+//! Tests which messages the replicas of the log deliver under network and disk faults.
 
 mod keys;
 mod network;

@@ -1,4 +1,5 @@
-//! Drives reconfiguration in a replica: a learner asks to become a voter, and a voter prepares the next epoch.
+//! Sends the requests that change the set of Paxos voters (reconfiguration). A non-voting node asks to be promoted, and
+//! a voter prepares the next configuration (epoch).
 
 use rand::RngExt;
 

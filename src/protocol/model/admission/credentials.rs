@@ -1,4 +1,5 @@
-//! The credentials that a node of a closed network stores, and the operations that require an owner's key.
+//! The keys and certificates with which a node proves that it belongs to a closed network. This module also has the
+//! operations that need the key of the node's owner.
 
 use serde::{Deserialize, Serialize};
 

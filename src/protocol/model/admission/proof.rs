@@ -1,5 +1,5 @@
-//! The signatures that a node of a closed network puts on its claims (its gossiped membership entries) and on the
-//! versions of blobs that it writes.
+//! Signs and verifies what a node publishes in a closed network: its membership entries (claims) and the blob versions
+//! that it writes.
 //!
 //! 1. A node signs its address and incarnation number together with its admission (its certificate chain), so no other
 //!    node can forge any of them. The state in a claim (alive, suspect, dead) is the opinion of other nodes and is not

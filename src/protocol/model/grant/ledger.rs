@@ -1,5 +1,5 @@
-//! The ledger: the replicated list of the grants (permissions of tokens and S3 key pairs) that one owner's nodes have
-//! issued. It records which grants are revoked, and how many bytes were uploaded under each.
+//! The ledger: a replicated list of the tokens and S3 key pairs that one owner's nodes have issued. Each entry is
+//! called a grant. The ledger serves as the revocation list, and counts the bytes uploaded under each grant.
 //!
 //! 1. The ledger is a CRDT, so merges give the same result in any order: a revocation is permanent, and each node's
 //!    byte counter only grows.
@@ -129,7 +129,7 @@ impl Ledger {
     /// A number that is equal for equal ledgers; `None` for an empty one.
     pub fn fingerprint(&self) -> Option<u64> {
         self.0.first_key_value()?;
-        let hash = blake3::hash(&serde_json::to_vec(&self.0).expect("all keys are texts"));
+        let hash = blake3::hash(&serde_json::to_vec(&self.0).expect("the ledger serializes to JSON because all map keys are strings"));
         hash.as_bytes().first_chunk().copied().map(u64::from_be_bytes)
     }
 

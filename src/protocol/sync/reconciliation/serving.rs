@@ -113,7 +113,7 @@ impl Served {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.sessions.len() <= MAX_SERVED, "no more reconciliations are served than said");
+        assert!(self.sessions.len() <= MAX_SERVED, "the number of reconciliation sessions must not exceed MAX_SERVED");
     }
 }
 
