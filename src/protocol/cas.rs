@@ -7,9 +7,8 @@
 //!
 //! 1. A write succeeds if and only if the proposing node had seen the blob's last successful conditional write. So each
 //!    successful write supersedes the previous one.
-//! 2. Every version records its writer, called its origin. The origin of a conditional write is not a node but the
-//!    replicated log itself ([`NodeId::of_history`]). Only successful conditional writes advance the log's entry in a
-//!    vector clock.
+//! 2. In vector clocks, a conditional write counts as written by the log itself, which has its own node id
+//!    ([`NodeId::of_history`]). Only successful conditional writes advance the entry for that id.
 //! 3. A request with an idempotency key is decided once. Every retry receives the same answer, at any node.
 //! 4. A decision depends only on earlier messages in the log. It never depends on records, members or clocks, which can
 //!    differ between nodes.

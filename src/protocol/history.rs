@@ -1,9 +1,12 @@
 //! The message history: a replicated log. Any node accepts messages from clients, and every node delivers them.
 //!
-//! There are two channels. **Ordered** messages are totally ordered by consensus (atomic broadcast): a quorum of voters
-//! (Paxos acceptors) decides each slot (position) of the log, so the order is the same on every node. A **causal**
-//! message is delivered after everything that its origin, the node that accepted it from a client, had delivered or
-//! sent before it. Apart from that, nodes may deliver causal messages in different orders.
+//! There are two channels:
+//!
+//! - **Ordered** messages are delivered in the same order on every node (atomic broadcast). A quorum of voters (Paxos
+//!   acceptors) decides each slot (position) of the log.
+//! - **Causal** messages are delivered in causal order, which may differ between nodes. A message's origin is the node
+//!   that accepted it from a client. The message is delivered after everything that its origin had already delivered or
+//!   sent.
 //!
 //! | state machine | responsibility |
 //! |---|---|

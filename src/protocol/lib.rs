@@ -22,9 +22,9 @@
 //! 1. After `handle`, call [`Node::deadline`] and send [`Input::Tick`] no later than that time. An earlier tick is
 //!    harmless.
 //! 2. The runtime writes each [`Persist`] (a set of changes to the store) atomically, in the order given, and reports
-//!    its completion with [`Input::Persisted`]. Until then, the core sends nothing that a crash could make untrue: no
-//!    reply, new version or new incarnation number that depends on the write. The one exception is a client's message
-//!    for the consensus log (an ordered message), which is sent early under an id that is never reused.
+//!    its completion with [`Input::Persisted`]. Until then, the core holds back every reply, new version and new
+//!    incarnation number that depends on the write. Only a client's message for the consensus log may be sent earlier.
+//!    This is safe because its id is never reused.
 //! 3. If such a write fails, the core stops ([`Output::Stop`]) and the runtime builds a new core from the store.
 //! 4. If another node uses this node's key, the core stops ([`Output::IdentityTaken`]) and the runtime builds a new
 //!    core with a new key.

@@ -3,19 +3,21 @@
 //! A member that this node can reach neither directly nor through other members ([`probing`]) becomes suspect. It
 //! refutes the suspicion with a higher incarnation number, or is declared dead when the suspicion times out. As in
 //! Lifeguard, that timeout depends on how many nodes suspect the member ([`suspicion`]) and on this node's own health
-//! (`health`). A member is also dead when another node answers at its address. [`crate::model::member`] defines which
-//! claim (a statement of a member's address, incarnation and state) overrides which.
+//! (`health`). A member is also declared dead if another node answers at its address.
+//!
+//! Nodes gossip **claims**, each of which states a member's address, incarnation and state. [`crate::model::member`]
+//! defines when one claim overrides another.
 //!
 //! 1. Only a node itself increases its incarnation, and it announces the new number only after it is durable.
 //! 2. A claim about another node is replaced only by a claim that overrides it. As an exception, a suspicion also ends
 //!    when this node receives a message from the suspect.
-//! 3. A member that has ever answered is forgotten (removed from the network) only on an operator's command. Members
-//!    that are dead or have left are retried forever, with backoff. Forgotten members stay in the list as tombstones,
-//!    so that a peer's older list cannot bring them back.
+//! 3. Once a member has answered a call, only an operator can remove ("forget") it. Members that are dead or have left
+//!    are retried forever, with backoff. Forgotten members stay in the list as tombstones, so that a peer's older list
+//!    cannot bring them back.
 //! 4. Nodes compare member lists by a hash (the fingerprint). It covers each member's id, address and incarnation, and
 //!    whether the member is live, dead, left or forgotten. Suspicions are temporary, so they are neither in the
 //!    fingerprint nor on disk.
-//! 5. Only listing all members takes time proportional to their number. Periodic and per-message work does not.
+//! 5. The cost of periodic and per-message work is not proportional to the number of members.
 
 mod absent;
 mod acquaintance;

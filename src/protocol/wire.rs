@@ -12,11 +12,15 @@
 //! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of grants |
 //! | `l` | fingerprint of the layout | | | |
 //!
-//! The root is a hash of all records, and a fingerprint is a hash that two nodes compare to see whether their states
-//! differ. A sketch is the invertible Bloom lookup table of a node's records, and is sent as cells. A node is occupied
-//! while it reconciles with another peer or copies a snapshot. A history is young if nothing has been decided or
-//! delivered in it. The layout holds the replication settings and the nodes' capacities. The ledger lists the issued
-//! tokens and key pairs (grants).
+//! The table uses these terms:
+//!
+//! - The *root* is a hash of all records. A *fingerprint* is a hash of other state, which nodes compare in the same
+//!   way.
+//! - A *sketch* is the invertible Bloom lookup table of a node's records.
+//! - A node is *occupied* while it reconciles with another peer or copies a snapshot.
+//! - A history is *young* if nothing has been decided or delivered in it.
+//! - The *layout* holds the replication settings and the nodes' capacities.
+//! - The *ledger* lists the issued tokens and key pairs (grants).
 //!
 //! Every list has a maximum length, and every number must lie within the [`Horizon`]. The receiver rejects a message
 //! that exceeds these limits as malformed.

@@ -2,9 +2,9 @@
 //!
 //! 1. The decision, the new version and the fact that the message was delivered are written to disk in one atomic
 //!    commit. So no message is decided twice, even after a crash.
-//! 2. Only the log determines a decision. Gossip may bring the resulting version before this node has delivered the
-//!    message. This node cannot check such a version yet, so it accepts the version only from a trusted node (a node of
-//!    its own owner or of the network's founder).
+//! 2. Only the log determines a decision. However, the new version may arrive by gossip before its message is delivered
+//!    here. This node cannot verify such a version yet, so it accepts it only from a trusted node (see
+//!    `membership/trust.rs`).
 
 use super::write::ConditionalWrite;
 use super::{Cas, Context, Effect};

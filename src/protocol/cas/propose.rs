@@ -1,16 +1,16 @@
 //! Submits clients' conditional writes (compare-and-swap) to the consensus log, and replies with the outcome.
 //!
-//! 1. A write is submitted to the history (the replicated log) only while this node believes that a quorum of voters is
-//!    alive. An error before the submission means that nothing has changed. While the outcome of a submitted write is
-//!    unknown, the only error is [`WriteError::Undecided`]: the write may still take effect.
-//! 2. The node proposes one version of a blob at a time. A second proposal would not have seen the first, so both could
-//!    not succeed.
+//! 1. A write is submitted only while this node believes that a quorum of voters is alive. An error before that point
+//!    means that nothing has changed. Afterwards, until the outcome is known, the only possible error is
+//!    [`WriteError::Undecided`]: the write may still take effect.
+//! 2. The node proposes one version of a blob at a time. Two concurrent proposals would conflict, and at most one could
+//!    succeed.
 //! 3. If another write wins the race, the node evaluates the precondition again, against the updated record.
 //! 4. If a request has an idempotency key, even a failed precondition is decided through the log. The reason is that an
 //!    earlier attempt of the same request may still be in flight, and may succeed.
 //! 5. A client learns a decision only when it is durable on this node.
-//! 6. A request cannot time out until its proposal is durable on this node. Before that, only the open request protects
-//!    the uploaded content from garbage collection.
+//! 6. A request does not time out before its proposal is durable on this node. If it did, the uploaded content could be
+//!    garbage-collected.
 
 use std::collections::BTreeSet;
 use std::mem::take;

@@ -1,10 +1,11 @@
 //! Catch-up (state transfer): a node fetches the parts of the history (the replicated message log) that it lacks.
 //!
-//! A catch-up session first asks peers how far their logs reach ([`Known`]). The peer with the highest decided slot
-//! (log position) becomes the source. If slots are equal, the peer with the most messages does. The node fetches pages
-//! of the log from the source, and moves to the next peer if the source fails. It then fetches whatever the other peers
-//! have in addition. At startup, a session asks all voters. Later, a session asks any single peer that turns out to be
-//! ahead.
+//! A catch-up session first asks peers how far their logs reach ([`Known`]). It picks the peer with the most decided
+//! slots (log positions) as its source, and breaks ties by the number of messages. The node fetches the log from the
+//! source page by page, and moves to the next peer if the source fails. It then fetches anything else that the other
+//! peers have.
+//!
+//! At startup, a session asks all voters. Later, a session asks a single peer that is found to be ahead.
 //!
 //! 1. One session runs at a time, with one page request in flight. No page is requested while the disk is behind
 //!    (backpressure).

@@ -6,8 +6,8 @@
 //! Programming", 2011, section 3.4.3).
 //!
 //! A [message](crate::history::message) lists only its immediate dependencies (its frontier) instead of a full vector
-//! clock. Its origin is the node that accepted it from a client. A message is pending at a node that has accepted it
-//! but not yet delivered it.
+//! clock. Its origin is the node that accepted it from a client. A message that a node has accepted but not yet
+//! delivered is pending.
 //!
 //! 1. **No duplication.** An origin's messages are delivered in sequence order, and the last sequence number is
 //!    persisted with the delivery.
@@ -16,8 +16,8 @@
 //! 4. **Uniform agreement.** A message that any node has delivered is on the disks of a quorum, so it is not lost. A
 //!    node that lacks it notices at its next gossip exchange ([`Causal::on_history`]).
 //! 5. **Causal order.** A message is delivered after everything in its frontier.
-//! 6. After startup, a node sends no message of its own until a quorum has reported which messages it has seen from
-//!    this node (the startup fence). If the disk was restored from a backup, the next message id may already be in use.
+//! 6. After startup, a node sends no message of its own until a quorum has confirmed which ids the node has already
+//!    used (the startup fence). Otherwise a node that was restored from a backup could reuse an id.
 //! 7. A node acknowledges a message only when the message is on disk. An acknowledgement counts only for the epoch in
 //!    which it was sent, so in a new epoch the node acknowledges its pending messages again.
 //! 8. A node accepts a message only after it has accepted all dependencies of that message. So every pending message

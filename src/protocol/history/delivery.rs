@@ -8,8 +8,8 @@
 //!    node delivers what any node has delivered.
 //! 2. Every delivered message gets an index, which is its position in this node's delivery order. An ordered message
 //!    also gets a number, which is its position in the total order. Both are assigned consecutively, and never twice.
-//! 3. Every node skips a message that is not next in the sequence of its origin (the node that accepted it from a
-//!    client). Such a message is either a duplicate from an earlier batch, or was proposed by a dishonest coordinator.
+//! 3. The messages from one node are delivered in the order of their sequence numbers. Every node skips a message that
+//!    is out of sequence: it is either a duplicate, or was proposed by a dishonest coordinator.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,11 +1,11 @@
 //! Total order broadcast with Multi-Paxos (the ordered channel): nodes agree on a batch of messages for each slot
 //! (position) of the log.
 //!
-//! The algorithm is from Lamport, "Paxos Made Simple" (2001), with its steps named like those of a transaction. The
-//! leader is called the **coordinator** and the acceptors are **voters**. An epoch is one configuration of voters.
-//! Leader election is Paxos phase 1: a voter with waiting messages starts a ballot if the leader is silent for too long
-//! ([`ELECTION_TIMEOUT`]). One election covers all remaining slots of the epoch, so the winner only runs phase 2, for
-//! one slot at a time.
+//! The algorithm is from Lamport, "Paxos Made Simple" (2001). The table below maps the names of our steps to those of
+//! Paxos. The leader is called the **coordinator** and the acceptors are **voters**. An epoch is one configuration of
+//! voters. Leader election is Paxos phase 1: a voter with waiting messages starts a ballot if the leader is silent for
+//! too long ([`ELECTION_TIMEOUT`]). One election covers all remaining slots of the epoch, so the winner only runs phase
+//! 2, for one slot at a time.
 //!
 //! | step | Paxos | | step | Paxos |
 //! |---|---|---|---|---|
@@ -14,8 +14,8 @@
 //! | Update | accept (2a) | | Rollback | an abandoned ballot |
 //!
 //! 1. A slot is decided when a quorum has durably accepted the same batch under the same ballot (proposal number). A
-//!    quorum is a majority of the slot's epoch, which is the set of voters in force at that slot. Earlier slots can
-//!    change the epoch, so a node proposes for a slot only when it knows all earlier slots.
+//!    quorum is a majority of the voters at that slot. Earlier slots can change the voters, so a node proposes for a
+//!    slot only when it knows all earlier slots.
 //! 2. A voter confirms a ballot or accepts a batch only if it has confirmed no higher ballot, and answers only after
 //!    its vote is on disk. A coordinator writes its ballot to disk before it sends Start, so no ballot is used twice.
 //! 3. In Confirm, voters report the batches that they have already accepted. For each slot, the coordinator proposes

@@ -2,11 +2,12 @@
 //! begin. An epoch is one configuration of voters.
 //!
 //! A learner (a node without a vote) that has caught up asks to become a voter. If there is a vacancy, or a voter has
-//! been down for [`VOTER_GRACE`], a voter **seals** the current epoch and proposes the next epoch.
+//! been down for [`VOTER_GRACE`], a voter proposes the next epoch. First it **seals** the current epoch: it makes sure
+//! that the current voters hold the messages from earlier epochs.
 //!
-//! A voter that an operator has removed from the network ("forgotten") loses its vote even without a replacement, but
-//! only after the same grace period. So a live voter that is falsely reported as forgotten has time to refute the
-//! report. A voter that is shutting down may resign ([`super::replica::Replica::retire`]).
+//! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even without a
+//! replacement. The delay lets a live voter refute a false report of its removal. A voter that is shutting down may
+//! resign ([`super::replica::Replica::retire`]).
 //!
 //! 1. An epoch ends only after it is sealed. Sealing has two steps. First, a quorum of the epoch's voters lists the
 //!    messages that they have. Then the sealing voter waits until a quorum has every listed message. As a result, a

@@ -23,9 +23,9 @@
 //!    without sending them. See `fence`.
 //! 5. An action that depends on a change to the durable state waits until that change is on disk. Disk writes are
 //!    reported as complete in the order in which they were requested.
-//! 6. A client may be told the position of its ordered message before the delivery is durable, but only if the batch
-//!    that contains the message is already on this node's disk. After a crash, the node's new causal messages depend on
-//!    the slot (log position) of that batch. So they cannot overtake a message that the client saw as delivered.
+//! 6. A client may learn the position of its ordered message before the delivery is durable, provided that the
+//!    message's Paxos batch is on this node's disk. After a crash, the node's new causal messages wait for that batch's
+//!    log position to be delivered. So they cannot overtake the client's message.
 
 mod catching_up;
 mod fence;

@@ -1,7 +1,7 @@
 //! Serves pages of this node's history (the replicated message log) to peers that are catching up.
 //!
-//! 1. A page is in this node's delivery order. Every dependency of an entry either precedes it, in the same page or an
-//!    earlier page, or is already known to the peer. So the peer can deliver the entries in sequence.
+//! 1. A page lists entries in this node's delivery order. So the peer receives each entry after its dependencies, and
+//!    can deliver it immediately.
 //! 2. At most [`MAX_SERVED`] peers are served at once. Unverified peers, which have never answered a call from this
 //!    node, may use only half of that limit. Building one page scans at most [`MAX_SCANNED`] entries, so that the
 //!    protocol core never stalls.

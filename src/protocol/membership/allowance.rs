@@ -1,9 +1,9 @@
-//! Rate limiting for guests. A guest is an owner of nodes whom the founder of a closed network has invited, and whom
-//! other owners do not trust. A leaky bucket for each guest limits how much of this node's time the guest can use.
+//! Rate limiting for guests, the untrusted parties that were invited to run nodes in a closed network. A leaky bucket
+//! for each guest limits how much of this node's time the guest can use.
 //!
-//! Each piece of work that a guest causes, such as checking a signature, has a price of about four times the time that
-//! it takes. The price is added to the guest's debt, and the debt shrinks by one second per second. So a guest gets
-//! about a quarter of the protocol core's time, however many nodes it has.
+//! When a guest causes work, such as a signature check, about four times the duration of that work is added to the
+//! guest's debt. The debt drains in real time. So a guest gets about a quarter of the protocol core's time, however
+//! many nodes it has.
 //!
 //! 1. At a debt of [`PAUSE_THRESHOLD`], this node stops requesting records from the guest.
 //! 2. At a debt of [`REFUSAL_THRESHOLD`], this node refuses the guest's requests as busy.

@@ -1,8 +1,8 @@
 //! Detects duplicate keys: another node has, or had, the same key as this one.
 //!
-//! This happens when a data folder is copied and started twice, or restored from a backup. The vector clocks of such a
-//! node imply that it has seen all earlier writes under its id, so its writes would supersede versions that it never
-//! saw. The remedy is the same as with `--restored`: keep the blobs and generate a new key.
+//! This happens when a data folder is copied and started twice, or restored from a backup. Vector clocks assume that a
+//! node has seen all earlier writes under its id, so such a node would overwrite versions that it never saw. The remedy
+//! is the same as with `--restored`: keep the blobs and generate a new key.
 //!
 //! 1. A node sends its timestamps and incarnation numbers only after they are durable, and its address is fixed while
 //!    the process runs. So a crash, a change of address or a false report of its death never looks like a duplicate.
@@ -15,10 +15,10 @@
 //!    restarted at another address.
 //! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most
 //!    once.
-//! 4. A node accepts evidence of a duplicate only shortly after startup: until [`DETECTION_WINDOW`] has passed since a
-//!    peer first answered it. After that, it refutes a conflicting claim with a higher incarnation. So of two nodes
-//!    with one key, the node that started last replaces its key. In an open network nothing is signed, so a malicious
-//!    peer can make a node that has just started replace its key.
+//! 4. A node accepts evidence only shortly after startup, until [`DETECTION_WINDOW`] after the first answer from a
+//!    peer. Later, it raises its incarnation to refute a conflicting claim. So of two nodes with one key, the node that
+//!    started last replaces its key. In an open network nothing is signed, so a malicious peer can make a node that has
+//!    just started replace its key.
 //! 5. A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
 //!    peers claim.
 

@@ -4,9 +4,9 @@
 //! With `n` nodes sorted by id, the node at position `i` forwards to `d` successors, at positions `d * i`, `d * i + 1`,
 //! and so on (modulo `n`). For example, with 100 nodes and `d = 4`, node 3 forwards to nodes 12 to 15.
 //!
-//! A broadcast reaches all nodes in log `n` (base `d`) steps, rounded up, and each node receives `d` copies (Imase,
-//! Itoh, "Design to Minimize Diameter on Building-Block Network", 1981). If some nodes are down or have different
-//! member lists, most nodes are still reached through another predecessor.
+//! A broadcast reaches all nodes in `ceil(log_d(n))` steps, and each node receives `d` copies (Imase, Itoh, "Design to
+//! Minimize Diameter on Building-Block Network", 1981). If some nodes are down or have different member lists, most
+//! nodes are still reached through another predecessor.
 
 use std::collections::{BTreeMap, BTreeSet};
 

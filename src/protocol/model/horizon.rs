@@ -4,8 +4,8 @@
 //! Paxos leader uses the next ballot, and a write uses a later stamp (hybrid logical clock timestamp). Without a bound,
 //! a peer could send the largest possible value, and no node could ever override it.
 //!
-//! 1. Incarnations, ballots, slots, messages and records are numbered one at a time, so no valid number can exceed the
-//!    number of microseconds since 1970.
+//! 1. A counter (such as an incarnation, ballot or sequence number) may not exceed the number of microseconds
+//!    since 1970. Counters grow in steps of one, so no honest node reaches this bound.
 //! 2. A stamp may be at most [`MAX_FUTURE`] in the future.
 //! 3. The horizon advances with the clock. Whatever number a malicious peer sends, a greater one is valid a moment
 //!    later.

@@ -6,8 +6,9 @@
 //!
 //! 1. If a node creates a stamp after it has seen another stamp, the new stamp is greater, regardless of clock skew.
 //!    Rule 2 is the only exception.
-//! 2. A received stamp that is more than [`MAX_AHEAD`] in the future does not advance the node's clock. Only later
-//!    writes to the same blob get a still greater stamp. So one wrong clock cannot advance all clocks in the network.
+//! 2. A received stamp that is more than [`MAX_AHEAD`] in the future does not advance the node's clock. So one wrong
+//!    clock cannot advance all clocks in the network. A write that replaces a version with such a stamp still gets a
+//!    greater stamp.
 
 use std::fmt;
 use std::str::FromStr;

@@ -2,10 +2,9 @@
 //! writes that the log needs, and replies to clients.
 //!
 //! 1. All changes to the history that one input causes are written to disk in one atomic commit.
-//! 2. A client that sends a message receives exactly one reply. A client that does not wait for delivery receives it
-//!    when the message is durable. A client that waits receives it when the message is delivered or the timeout
-//!    expires. The delivery must normally be durable too. For an ordered message, it is enough that this node has
-//!    stored the batch containing the message as an accepted Paxos proposal.
+//! 2. A client that sends a message receives exactly one reply. If the client does not wait for delivery, the reply
+//!    comes when the message is durable. Otherwise it comes when the delivery is durable or the timeout expires. The
+//!    reply for a delivered ordered message may come earlier, once its Paxos batch is on this node's disk.
 //! 3. Messages that clients send while the node is joining a history are held, and accepted once it has joined.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -4,8 +4,8 @@
 //! On the writing node, [`Copies`] counts the acks of each such write, and asks more peers while acks are missing. On
 //! the other nodes, [`Owed`] remembers each request for an ack until both the record and the payload are on disk.
 //!
-//! 1. A node sends an ack only when its disk has the version, or a version that supersedes it, together with the
-//!    payload of the version that it has.
+//! 1. A node sends an ack only when the version and its payload are on its disk. A newer version that supersedes it
+//!    also counts, if that version's payload is on disk.
 //! 2. A node counts once, however often it answers. All nodes of an untrusted owner (a guest) together count as one
 //!    copy.
 //! 3. Both tables are bounded. When [`Copies`] is full, the write is refused. When [`Owed`] is full, the request is

@@ -1,21 +1,23 @@
-//! Handoff: safely drops a surplus replica, for example during rebalancing. This is the only way for a node to give up
-//! its replica (kept copy) of a payload that is still referenced. The copy then becomes cache and may be evicted. The
-//! protocol prevents two nodes from each dropping their copy because the other has one. It is unrelated to Dynamo's
+//! Handoff: safely drops a surplus replica of a payload (file content), for example during rebalancing. The replica
+//! becomes a cached copy, which may be evicted. While a payload is referenced, this is the only way to give up a
+//! replica.
+//!
+//! The protocol prevents two nodes from each dropping their copy because the other has one. It is unrelated to Dynamo's
 //! hinted handoff.
 //!
 //! 1. The node marks its copy as being handed off. While the copy is marked, the node does not confirm it to other
 //!    nodes that want to hand off their own copies.
 //! 2. The node asks the keepers (the payload's replica set) to confirm their copies. The request carries a hash of all
-//!    records that reference the payload ([`Names`]). A keeper confirms only if it has read and verified its copy, the
-//!    copy is neither cache nor marked, and the same records reference the payload at the keeper.
+//!    records that reference the payload ([`Names`]). A keeper confirms only if it computes the same hash and has read
+//!    and verified its copy. Cached and marked copies are never confirmed.
 //! 3. If enough keepers confirm within [`CONFIRMATION_TTL`] of the request, one commit turns the copy into cache. The
 //!    commit has no effect if the records that reference the payload have changed meanwhile. The mark is removed after
 //!    the commit, or when the node abandons the handoff.
 //!
-//! "Enough" is the network's replication factor, no matter how few nodes this node can reach. To see that concurrent
-//! handoffs are safe, consider the node that marked its copy last. Each keeper that confirmed to this node had an
-//! unmarked copy at a time when all the other handoffs had already set their marks. So none of these keepers is handing
-//! off, and they all still have their copies.
+//! "Enough" is the network's replication factor, no matter how few nodes this node can reach.
+//!
+//! Concurrent handoffs are safe. When the last of them asks for confirmations, all the other copies being handed off
+//! are already marked. So its confirmations come only from nodes that keep their copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -9,10 +9,9 @@
 //! 2. Bytes that a reader is waiting for are requested first. The other bytes are requested in ascending order, which
 //!    suits streaming readers.
 //! 3. When a transfer ends early, the rest of its part becomes available to other transfers.
-//! 4. While unassigned bytes remain, a running transfer keeps its part, unless the part has stalled and a reader is
-//!    waiting for it. When all bytes are assigned, an idle transfer takes over a [stalled](STALL) part, or half of a
-//!    [slow](SLOW) part (work stealing). So no reader waits for the slowest holder, and only bytes already in flight
-//!    can arrive twice.
+//! 4. Transfers steal work from each other, so no reader waits for the slowest holder. When all bytes are assigned, an
+//!    idle transfer takes over a [stalled](STALL) part or half of a [slow](SLOW) part. A stalled part is taken over
+//!    earlier if a reader is waiting for it. Only bytes already in flight can arrive twice.
 //! 5. Bytes count as arrived only in complete groups of 16 KiB, as soon as each group is verified against the hash
 //!    tree.
 //!

@@ -1,6 +1,6 @@
-//! Storage quotas in a closed network. A guest is an owner of nodes whom the network's founder has invited. A guest may
-//! store as many bytes as its own nodes contribute, counting all copies. For example, with three copies, a guest that
-//! contributes 300 GB may upload 100 GB.
+//! Storage quotas for guests, the parties that were invited to run nodes in a closed network. A guest may store as many
+//! bytes as its own nodes contribute, counting all copies. For example, with three copies, a guest that contributes 300
+//! GB may upload 100 GB.
 //!
 //! 1. A guest's node refuses an upload that would exceed the quota. A guest above its quota is **overdrawn**.
 //! 2. While a guest is overdrawn, the nodes of other owners accept no new payloads of that guest.

@@ -6,8 +6,8 @@
 //! turns its surplus replica into cache. The same procedure handles new uploads, failed nodes and nodes that are being
 //! drained.
 //!
-//! Fetches are throttled to the configured repair rate. A payload of which no trusted peer has a replica may be in
-//! danger of being lost, so its fetch is not throttled.
+//! Fetches are throttled to the configured repair rate. If no trusted peer has a replica, the payload is at risk, so
+//! its fetch is not throttled.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

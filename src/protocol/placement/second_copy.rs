@@ -5,8 +5,8 @@
 //! A peer reports its durable copy with an acknowledgement (ack). A node trusts the nodes of its own owner and those of
 //! the network's founder. The other owners in a closed network are called guests.
 //!
-//! 1. A peer is **eligible** if it is alive or suspect, this node trusts it, and it has not announced that it is being
-//!    drained or lacks room for the payload. With a replication factor of one, no peer is eligible.
+//! 1. A peer is **eligible** if it is trusted, and alive or suspect. It must not have announced that it is being
+//!    drained or is out of space. With a replication factor of one, no peer is eligible.
 //! 2. The wait succeeds when a trusted peer sends an ack, or as soon as no peer is eligible. If the only eligible peer
 //!    is suspected of having failed, the client waits until that peer sends an ack or is declared dead. An untrusted
 //!    peer cannot delay the client, because it is never eligible. It cannot fake a second copy either, because its acks

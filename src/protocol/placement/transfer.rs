@@ -19,18 +19,18 @@
 //!    [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it
 //!    [runs low](Transfers::is_short). A full queue evicts a want that is in backoff, so unavailable payloads do not
 //!    block available ones.
-//! 4. Payloads of up to `SMALL` bytes are batched into one call. If all likely holders of such a payload have been
-//!    tried, the payload may be added to a batch for a peer that is not known to hold it.
+//! 4. Payloads of up to `SMALL` bytes are batched into one call. Once all likely holders of a small payload have been
+//!    tried, it may be added to a batch for any other peer.
 //! 5. A payload for which a client waits goes to the front of the queue. If its known holders are busy, random other
 //!    peers are tried.
 //! 6. If two records give different sizes for the same payload hash, one record is false. Each size is tried in turn.
 //! 7. A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate. At most
-//!    [`MAX_THROTTLED`] throttled transfers run at once, each from a different peer, and they are never all for the
-//!    same payload. The throttle is lifted when the payload is also requested for another reason, such as a client's
-//!    read or the replication of a new upload.
+//!    [`MAX_THROTTLED`] throttled transfers run at once, each from a different peer. One payload cannot use all of
+//!    them. The throttle is lifted when the payload is also requested for another reason, such as a client's read or
+//!    the replication of a new upload.
 //! 8. A repair does not start before its scheduled time. Repairs are queued only while the queue is less than three
-//!    quarters full (`MAX_WANTS_FOR_REPAIR`). So a repair is evicted only after downloads for reads and new uploads
-//!    have filled the last quarter.
+//!    quarters full (`MAX_WANTS_FOR_REPAIR`). The last quarter is left for reads and new uploads, so they rarely evict
+//!    a repair.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;

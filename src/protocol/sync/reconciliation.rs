@@ -3,10 +3,10 @@
 //!
 //! Every second, a node (the initiator) compares the root hash of its records with that of a random peer. If the hashes
 //! differ, the peer's answer carries the first cells of its sketch, which is an invertible Bloom lookup table
-//! ([`crate::model::sketch`]). If these cells are too few to decode the difference, the initiator requests the
-//! following, each only if the previous step was not enough:
+//! ([`crate::model::sketch`]). If these cells are too few to decode the difference, the initiator requests more detail,
+//! step by step, until it knows the difference:
 //!
-//! 1. more cells of the same sketch, according to the size of the difference that the first cells suggest;
+//! 1. more cells of the same sketch, as many as the estimated difference needs;
 //! 2. the root hashes of the 256 partitions of the record set, and then a sketch of each partition that differs;
 //! 3. the digests (items) of all records in a partition whose sketch does not decode.
 //!
@@ -20,14 +20,14 @@
 //! 1. A node initiates at most one reconciliation at a time, with at most [`MAX_CALLS_AT_ONCE`] calls in flight,
 //!    [`MAX_CALLS`] calls in total, and [`MAX_FOUND`] records found.
 //! 2. Each side's cells come from a single point in time. The peer keeps a copy of its sketch for the whole session,
-//!    and this node copies its own sketch when the first cells arrive. Cells from different times may contradict each
-//!    other when they are decoded. Such failures are counted, which exposes a node that breaks this rule.
+//!    and this node copies its own sketch when the first cells arrive. Cells from different times may fail to decode,
+//!    and such failures are counted.
 //! 3. A sketch only decides which records are exchanged. Records are merged, never replaced, so a wrong decoding costs
 //!    only a retry.
 //! 4. The last step, a plain list of digests, needs no decoding. So two nodes that stay connected converge.
-//! 5. If a reconciliation has only a few records left and has waited for them for `PREEMPT_AFTER`, a reconciliation
-//!    with another peer may replace it. Otherwise one lost message would delay these records until the call times out.
-//!    If the first peer's answer arrives late, its records are still merged.
+//! 5. A nearly finished reconciliation that has stalled for `PREEMPT_AFTER` may be replaced by one with another peer.
+//!    Otherwise one lost message would delay its last records until the call times out. A late answer from the first
+//!    peer is still merged.
 
 mod finding;
 mod serving;

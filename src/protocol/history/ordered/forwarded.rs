@@ -1,5 +1,5 @@
-//! Tracks the messages that other nodes have forwarded to this node for the Paxos leader (the coordinator). If this
-//! node is the leader, it appends them to the log. Otherwise it relays them to the leader.
+//! Tracks the messages that other nodes have forwarded here to be ordered by Paxos. If this node is the leader (the
+//! coordinator), it appends them to the log. Otherwise it relays them to the leader.
 //!
 //! 1. The sender forwards a message repeatedly until the message is ordered. If no repetition arrives for
 //!    `FORWARD_TTL`, the message has been ordered elsewhere or cannot be ordered, and this node drops it.

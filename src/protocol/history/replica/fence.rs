@@ -7,15 +7,16 @@
 //!
 //! 1. After startup, a node is fenced until it has caught up with a quorum of voters. Each of these voters also reports
 //!    the last messages and votes that it has seen from this node. A fenced node does not vote or start a ballot. It
-//!    accepts its clients' messages but **withholds** them: they are on disk, and no peer hears of them. Undelivered
-//!    messages that the node had sent before the restart are retransmitted. For causal messages, this happens when the
-//!    fence is lifted. Ordered messages are forwarded immediately, because peers may already know them.
+//!    accepts its clients' messages but **withholds** them: they are on disk, and no peer hears of them.
 //! 2. If peers have seen a message, ballot or vote from this node that is not on its disk, the node replaces its key.
 //!    The node id is derived from the key, so the node continues under a new identity.
 //! 3. A withheld message gets a new id under the new key, since no peer has seen the old id. A message that was already
 //!    sent keeps its id, and the node relays it like any other node's message.
 //! 4. With a new key, the node is a learner (a node without a vote). The Paxos promises and accepted batches on its
 //!    disk belong to the old identity.
+//!
+//! Undelivered messages that the node had already sent before the restart are retransmitted: ordered messages
+//! immediately, and causal messages when the fence is lifted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,5 +1,5 @@
-//! Handles the requests and responses that other nodes send about the message log. It also limits how many new sender
-//! ids (origins) unverified peers can add to the log.
+//! Handles the requests and responses that other nodes send about the message log. It also stops unverified peers from
+//! flooding the log with new sender ids (origins).
 
 use std::collections::BTreeMap;
 

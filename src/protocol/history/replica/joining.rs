@@ -3,11 +3,11 @@
 //!
 //! 1. Until the switch is on disk, the node neither sends nor accepts anything in the new history, and its copy of the
 //!    old history does not change.
-//! 2. Without an operator's command, a node leaves a history in only two cases. (a) The history is empty as far as this
-//!    node knows, and this node has either created it or asked a quorum. (b) A majority of the history's initial voters
-//!    has left, and this node has accepted and delivered nothing in it.
-//! 3. A node never rejoins a history that it has left. It numbers its messages from 1 when it joins, so it would reuse
-//!    message ids.
+//! 2. Without an operator's command, a node leaves a history in only two cases:
+//!    - The history appears to be empty. The node must have created the history or asked a quorum.
+//!    - Most of the initial voters have left the history, and this node has accepted and delivered nothing in it.
+//! 3. A node never rejoins a history that it has left. Joining restarts its sequence numbers at 1, so rejoining would
+//!    reuse message ids.
 //! 4. If the creating node has already reached two other nodes, all three are voters from the start. Losing the
 //!    creating node then loses no delivered message, and the other two can continue without it.
 

@@ -4,8 +4,8 @@
 //! therefore know a message that never reached the disk. The restarted node must not give the same number to a
 //! different message. Two rules prevent that:
 //!
-//! 1. After startup, the node sends its first message only when that message is durable. It sends a later message early
-//!    only if the number is at most [`MAX_AHEAD_OF_DISK`] above the number of the last durable message.
+//! 1. After startup, the node's first message must be durable before it is sent. Later messages may be sent up to
+//!    [`MAX_AHEAD_OF_DISK`] numbers ahead of the last durable message.
 //! 2. A restarted node skips [`MAX_AHEAD_OF_DISK`] numbers. Its first new message lists the last message on its disk as
 //!    a dependency, which tells peers that the gap is intended
 //!    ([`Message::follows`](crate::history::message::Message::follows)).

@@ -1,7 +1,7 @@
 //! Filters what this node's replica of the history (the replicated message log) accepts from untrusted nodes.
 //!
-//! In a closed network, a guest is an owner of nodes whom the network's founder has invited. If a guest may not vote,
-//! other owners treat its nodes as **readers**.
+//! The founder of a closed network can invite other parties, called guests, to run nodes. If a guest has no vote in the
+//! consensus, the other parties treat its nodes as **readers**.
 //!
 //! 1. A reader may request any part of the history, but nothing that it reports about the history is believed.
 //! 2. A reader may send only ordered messages. With causal messages it could equivocate, that is, send two nodes

@@ -1,10 +1,13 @@
 //! Invitations, and their encoding as text that a user can copy.
 //!
-//! An invitation admits more nodes of an existing owner, or a new owner (a guest). The same format also holds the
-//! backup of an owner's key. A charter certifies a guest's key. The terms are the signed expiry time and number of
-//! uses. An entrance is a member that the new node contacts first.
+//! An invitation admits either more nodes of an existing owner, or a new owner (a guest). The same format also holds
+//! the backup of an owner's key. The format has these parts:
 //!
-//! The text is [`FORMAT`] followed by these fields in base64url, with lengths in bytes:
+//! - The *charter* is the certificate for a guest's key.
+//! - The *terms* are the invitation's expiry time and number of uses, with a signature.
+//! - An *entrance* is a member that the new node contacts first.
+//!
+//! The text is [`FORMAT`] followed by these fields in base64url, with sizes in bytes:
 //!
 //! ```text
 //! invitation  network (32), secret (32), kind (1), what the kind names, entrances, checksum (3)

@@ -5,8 +5,8 @@
 //!    byte counter only grows.
 //! 2. A ledger keeps at most [`MAX_KEPT`] grants, and drops those with the earliest expiry time first. This rule does
 //!    not use the current time, so a wrong clock loses nothing.
-//! 3. In a full ledger, an unlisted grant that expires before all listed grants counts as revoked. Its entry may have
-//!    been dropped, and dropping a revocation must not make a token valid again.
+//! 3. Dropping a revoked grant must not make its token valid again. So when the ledger is full, a grant that is not
+//!    listed counts as revoked if it expires before all listed grants.
 
 use std::collections::BTreeMap;
 use std::fmt;
