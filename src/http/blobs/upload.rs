@@ -10,13 +10,13 @@ use std::time::Duration;
 use actix_multipart::{Field, Multipart};
 use actix_web::http::header::{self, ContentDisposition, HeaderMap};
 use actix_web::web::{Data, Path, Payload, Query, ReqData};
-use actix_web::{HttpRequest, HttpResponse, post, put};
-use futures_util::future::join_all;
+use actix_web::{FromRequest, HttpRequest, HttpResponse, dev, post, put};
+use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::MAX_TEXT;
-use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, VersionId, wire};
+use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, Sha256Digest, VersionId, wire};
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::keys::base_name;
@@ -75,44 +75,62 @@ impl UploadQuery {
     }
 }
 
+/// An upload request whose body has not been read yet.
+pub(crate) struct Upload {
+    pub(crate) request: HttpRequest,
+    query: Query<UploadQuery>,
+    service: Data<Service>,
+    body: Body,
+}
+
+impl FromRequest for Upload {
+    type Error = actix_web::Error;
+    type Future = LocalBoxFuture<'static, actix_web::Result<Self>>;
+
+    fn from_request(request: &HttpRequest, payload: &mut dev::Payload) -> Self::Future {
+        let parts = <(HttpRequest, Query<UploadQuery>, Data<Service>, Payload)>::from_request(request, payload);
+        Box::pin(async move {
+            let (request, query, service, payload) = parts.await?;
+            Ok(Self { body: Body::new(payload, service.settings.client_timeout), request, query, service })
+        })
+    }
+}
+
+impl Upload {
+    /// Stores the raw body, or restores the version that the query names.
+    pub(crate) async fn store(self, target: Target) -> HttpResponse {
+        raw(&self, target).await.unwrap_or_else(|error| self.refuse(error))
+    }
+
+    pub(crate) fn refuse(self, error: Error) -> HttpResponse {
+        refuse_upload(&self.request, error, self.body)
+    }
+
+    async fn copies(&self) -> Result<Copies, Error> {
+        let copies = self.query.copies()?;
+        self.service.check_copies(copies.wanted).await.map(|()| copies)
+    }
+}
+
 /// Creates a blob with the given file name. `curl -T FILE http://node/` sends this request.
 #[utoipa::path(tag = "blobs", params(("file_name" = String, Path, description = "The file name"), UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(Uploaded))]
 #[put("/{file_name}")]
-pub(crate) async fn put_named(
-    _may: MayWrite,
-    request: HttpRequest,
-    name: Path<String>,
-    query: Query<UploadQuery>,
-    payload: Payload,
-    service: Data<Service>,
-) -> HttpResponse {
-    let body = Body::new(payload, service.settings.client_timeout);
-    let target = Target { blob: None, name: Some(name.into_inner()), object: None };
-    let answer = if request.path() == "/blobs" {
+pub(crate) async fn put_named(_may: MayWrite, name: Path<String>, upload: Upload) -> HttpResponse {
+    if upload.request.path() == "/blobs" {
         let detail = "/blobs is a reserved path. Use PUT / to create a blob, or PUT /?name=blobs to create one with that name.";
-        Err(Error::Invalid("own-path", detail.to_owned()))
-    } else {
-        raw(&request, &service, &query, body.clone(), target).await
-    };
-    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
+        return upload.refuse(Error::Invalid("own-path", detail.to_owned()));
+    }
+    upload.store(Target { name: Some(name.into_inner()), ..Target::default() }).await
 }
 
 /// Creates a blob without a file name. `curl -T - http://node/` sends this request.
 #[utoipa::path(tag = "blobs", params(UploadQuery), request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(Uploaded))]
 #[put("/")]
-pub(crate) async fn put_unnamed(
-    _may: MayWrite,
-    request: HttpRequest,
-    query: Query<UploadQuery>,
-    payload: Payload,
-    service: Data<Service>,
-) -> HttpResponse {
-    let body = Body::new(payload, service.settings.client_timeout);
-    let target = Target { blob: None, name: None, object: None };
-    raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
+pub(crate) async fn put_unnamed(_may: MayWrite, upload: Upload) -> HttpResponse {
+    upload.store(Target::default()).await
 }
 
 /// Creates a blob from the request body, or one blob for each file in a multipart form.
@@ -120,22 +138,10 @@ pub(crate) async fn put_unnamed(
     request_body(content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "multipart/form-data"))),
     responses(Uploaded))]
 #[post("/blobs")]
-pub(crate) async fn post(
-    _may: MayWrite,
-    request: HttpRequest,
-    query: Query<UploadQuery>,
-    payload: Payload,
-    service: Data<Service>,
-) -> HttpResponse {
-    let is_form =
-        content_type(request.headers()).is_ok_and(|media_type| media_type.is_some_and(|text| essence(text) == "multipart/form-data"));
-    let body = Body::new(payload, service.settings.client_timeout);
-    let answer = if is_form {
-        form(&request, &service, &query, body.clone()).await
-    } else {
-        raw(&request, &service, &query, body.clone(), Target { blob: None, name: None, object: None }).await
-    };
-    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
+pub(crate) async fn post(_may: MayWrite, upload: Upload) -> HttpResponse {
+    let declared = content_type(upload.request.headers()).unwrap_or_default();
+    let is_form = declared.is_some_and(|text| essence(text) == "multipart/form-data");
+    if is_form { form(&upload).await.unwrap_or_else(|error| upload.refuse(error)) } else { upload.store(Target::default()).await }
 }
 
 /// Creates or replaces a blob.
@@ -149,20 +155,8 @@ pub(crate) async fn post(
         (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/blobs/{id}")]
-pub(crate) async fn put(
-    _may: MayWrite,
-    request: HttpRequest,
-    blob: ReqData<BlobId>,
-    query: Query<UploadQuery>,
-    payload: Payload,
-    service: Data<Service>,
-) -> HttpResponse {
-    let body = Body::new(payload, service.settings.client_timeout);
-    let answer = match &query.from_version {
-        Some(version) => restore(&request, &service, &query, body.clone(), *blob, version).await,
-        None => raw(&request, &service, &query, body.clone(), Target { blob: Some(*blob), name: None, object: None }).await,
-    };
-    answer.unwrap_or_else(|error| refuse_upload(&request, error, body))
+pub(crate) async fn put(_may: MayWrite, blob: ReqData<BlobId>, upload: Upload) -> HttpResponse {
+    upload.store(Target { blob: Some(*blob), ..Target::default() }).await
 }
 
 /// Creates or replaces a blob, and sets its file name from the URL.
@@ -172,18 +166,8 @@ pub(crate) async fn put(
         (status = 200, description = "The existing blob was replaced", body = BlobResponse),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/blobs/{id}/{name}")]
-pub(crate) async fn replace_named(
-    _may: MayWrite,
-    request: HttpRequest,
-    blob: ReqData<BlobId>,
-    path: Path<(String, String)>,
-    query: Query<UploadQuery>,
-    payload: Payload,
-    service: Data<Service>,
-) -> HttpResponse {
-    let target = Target { blob: Some(*blob), name: Some(path.into_inner().1), object: None };
-    let body = Body::new(payload, service.settings.client_timeout);
-    raw(&request, &service, &query, body.clone(), target).await.unwrap_or_else(|error| refuse_upload(&request, error, body))
+pub(crate) async fn replace_named(_may: MayWrite, blob: ReqData<BlobId>, path: Path<(String, String)>, upload: Upload) -> HttpResponse {
+    upload.store(Target { blob: Some(*blob), name: Some(path.into_inner().1), object: None }).await
 }
 
 /// The answers to an upload of new blobs, for the OpenAPI description.
@@ -202,34 +186,22 @@ enum Uploaded {
 }
 
 /// The blob that a raw body becomes.
-struct Target {
-    blob: Option<BlobId>,
+#[derive(Default)]
+pub(crate) struct Target {
+    pub(crate) blob: Option<BlobId>,
     /// The name in the path.
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Its key and headers, if it goes into a bucket.
-    object: Option<Box<Object>>,
+    pub(crate) object: Option<Box<Object>>,
 }
 
-/// Creates or replaces an object, whose GUID is `blob`.
-pub(crate) async fn keyed(
-    request: &HttpRequest,
-    service: &Service,
-    query: &UploadQuery,
-    body: Body,
-    blob: BlobId,
-    object: Object,
-) -> Result<HttpResponse, Error> {
-    match &query.from_version {
-        Some(version) => restore(request, service, query, body, blob, version).await,
-        None => raw(request, service, query, body, Target { blob: Some(blob), name: None, object: Some(Box::new(object)) }).await,
-    }
-}
-
-async fn raw(request: &HttpRequest, service: &Service, query: &UploadQuery, mut body: Body, target: Target) -> Result<HttpResponse, Error> {
-    let headers = request.headers();
-    let copies = query.copies()?;
-    service.check_copies(copies.wanted).await?;
-    if query.from_version.is_some() {
+async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
+    let Upload { request, query, service, body } = upload;
+    let (headers, copies) = (request.headers(), upload.copies().await?);
+    if let Some(version) = &query.from_version {
+        if let (Some(blob), None) = (target.blob, &target.name) {
+            return restore(upload, blob, version, copies).await;
+        }
         return Err(Error::Invalid("bad-query", "`from_version` can only be used with PUT /blobs/{id}.".to_owned()));
     }
     refuse_partial(headers)?;
@@ -250,32 +222,22 @@ async fn raw(request: &HttpRequest, service: &Service, query: &UploadQuery, mut 
     let mut quota = UploadQuota::of(&auth::principal(request), service, length).await?;
     let permit = service.blobs.admit(length).await?;
     let client_timeout = service.settings.client_timeout;
-    let bytes = (&mut body).map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
+    let bytes = body.clone().map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
     let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
     drop(permit);
-    if !expected.is_met_by(stored.sha256) {
-        return Err(Error::Digest("SHA-256 digest".to_owned()));
-    }
+    check_digest(&expected, stored.sha256)?;
     quota.charge(service).await?;
     if let Some(object) = &target.object {
         service.buckets.make(&object.bucket).await?;
     }
-    let written = service
-        .blobs
-        .publish(
-            target.blob,
-            vec![Arrived { stored, media_type: detector.media_type(), file_name, object: target.object }],
-            condition,
-            copies,
-        )
-        .await?;
-    Ok(answer(request, service, &written, query).await)
+    let arrived = Arrived { stored, media_type: detector.media_type(), file_name, object: target.object };
+    let written = service.blobs.publish(target.blob, vec![arrived], condition, copies).await?;
+    Ok(answer(upload, &written).await)
 }
 
-async fn form(request: &HttpRequest, service: &Service, query: &UploadQuery, body: Body) -> Result<HttpResponse, Error> {
-    let headers = request.headers();
-    let copies = query.copies()?;
-    service.check_copies(copies.wanted).await?;
+async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
+    let Upload { request, service, body, .. } = upload;
+    let (headers, copies) = (request.headers(), upload.copies().await?);
     refuse_partial(headers)?;
     refuse_coding(headers)?;
     let condition = condition(headers, service, None)?;
@@ -285,19 +247,17 @@ async fn form(request: &HttpRequest, service: &Service, query: &UploadQuery, bod
     let mut quota = UploadQuota::of(&auth::principal(request), service, 0).await?;
     let permit = service.blobs.admit(content_length(headers).unwrap_or_default()).await?;
 
-    let mut body = if expected.is_empty() { body } else { body.digested() };
+    let mut body = if expected.is_empty() { body.clone() } else { body.clone().digested() };
     let arrived = files(service, Multipart::new(headers, body.clone()), &mut quota).await?;
     body::finish(&mut body, client_timeout).await?;
-    if body.digest().is_some_and(|found| !expected.is_met_by(found)) {
-        return Err(Error::Digest("SHA-256 digest".to_owned()));
-    }
+    body.digest().map_or(Ok(()), |found| check_digest(&expected, found))?;
     drop(permit);
     if arrived.is_empty() {
         return Err(Error::Invalid("no-file", "The form contains no file. At least one part must have a file name.".to_owned()));
     }
     quota.charge(service).await?;
     let written = service.blobs.publish(None, arrived, condition, copies).await?;
-    Ok(answer(request, service, &written, query).await)
+    Ok(answer(upload, &written).await)
 }
 
 /// Receives every file of a form; other fields are read and dropped.
@@ -319,9 +279,7 @@ async fn files(service: &Service, mut form: Multipart, quota: &mut UploadQuota) 
         let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
         let bytes = (&mut field).map_err(|error| body::bad_form(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
         let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
-        if !expected.is_met_by(stored.sha256) {
-            return Err(Error::Digest("SHA-256 digest".to_owned()));
-        }
+        check_digest(&expected, stored.sha256)?;
         arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None });
     }
     Ok(arrived)
@@ -333,16 +291,8 @@ fn part_name(field: &Field) -> Option<String> {
     disposition_name(disposition).filter(|name| !name.is_empty())
 }
 
-async fn restore(
-    request: &HttpRequest,
-    service: &Service,
-    query: &UploadQuery,
-    mut body: Body,
-    blob: BlobId,
-    version: &str,
-) -> Result<HttpResponse, Error> {
-    let copies = query.copies()?;
-    service.check_copies(copies.wanted).await?;
+async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -> Result<HttpResponse, Error> {
+    let (Upload { request, service, .. }, mut body) = (upload, upload.body.clone());
     let version = version.parse::<VersionId>()?;
     let condition = condition(request.headers(), service, Some(blob))?;
     let client_timeout = service.settings.client_timeout;
@@ -355,10 +305,10 @@ async fn restore(
         }
     }
     let written = service.blobs.restore(blob, version, &condition, copies).await?;
-    Ok(answer(request, service, &[written], query).await)
+    Ok(answer(upload, &[written]).await)
 }
 
-async fn answer(request: &HttpRequest, service: &Service, written: &[Written], query: &UploadQuery) -> HttpResponse {
+async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Written]) -> HttpResponse {
     if query.visible.is_some() {
         join_all(written.iter().map(|written| service.blobs.make_visible(written.blob))).await;
     }
@@ -456,6 +406,10 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<&str>, Error> {
     Ok(if text.is_empty() { None } else { Some(text) })
 }
 
+fn check_digest(expected: &digests::Expected, found: Sha256Digest) -> Result<(), Error> {
+    if expected.is_met_by(found) { Ok(()) } else { Err(Error::Digest("SHA-256 digest".to_owned())) }
+}
+
 fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Error {
     Error::Invalid("bad-digest", format!("{field} must have the form sha-256=:<base64 of 32 bytes>: (RFC 9530)."))
 }
@@ -508,7 +462,7 @@ mod tests {
 
     #[test]
     fn a_replacement_keeps_what_it_does_not_say() {
-        let (hash, sha256) = (gossip_cdn_protocol::ContentHash([0; 32]), gossip_cdn_protocol::Sha256Digest([0; 32]));
+        let (hash, sha256) = (gossip_cdn_protocol::ContentHash([0; 32]), Sha256Digest([0; 32]));
         let before =
             PayloadRecord { hash, sha256, size: 1, media_type: "video/webm".into(), file_name: Some("a.webm".into()), object: None };
         let of = |name: Option<&str>, declared| {

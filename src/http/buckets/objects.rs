@@ -3,20 +3,19 @@
 
 use actix_web::guard::{self, GuardContext};
 use actix_web::http::header::HeaderMap;
-use actix_web::web::{self, Data, Payload, Query, ReqData};
+use actix_web::web::{self, Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::is_folder;
-use gossip_cdn_server::body::Body;
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::{Error, Service, objects};
 
 use crate::auth::{MayDelete, MayWrite};
 use crate::blobs::download::{self, DownloadQuery};
-use crate::blobs::upload::{self, UploadQuery};
+use crate::blobs::upload::{Target, Upload, UploadQuery};
 use crate::buckets::keys::KeyPath;
-use crate::errors::{HttpError, refuse_upload};
+use crate::errors::HttpError;
 use crate::site::{self, FolderQuery};
 
 /// The path of these routes in the OpenAPI description.
@@ -77,20 +76,11 @@ pub(crate) async fn preflight_object() -> HttpResponse {
         (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
-pub(crate) async fn put_object(
-    _may: MayWrite,
-    request: HttpRequest,
-    path: ReqData<KeyPath>,
-    query: Query<UploadQuery>,
-    payload: Payload,
-    service: Data<Service>,
-) -> HttpResponse {
-    let body = Body::new(payload, service.settings.client_timeout);
-    let answer = async {
-        let (object, blob) = (object(&path, request.headers())?, path.id());
-        upload::keyed(&request, &service, &query, body.clone(), blob, object).await
-    };
-    answer.await.unwrap_or_else(|error| refuse_upload(&request, error, body))
+pub(crate) async fn put_object(_may: MayWrite, path: ReqData<KeyPath>, upload: Upload) -> HttpResponse {
+    match object(&path, upload.request.headers()) {
+        Ok(object) => upload.store(Target { blob: Some(path.id()), name: None, object: Some(Box::new(object)) }).await,
+        Err(error) => upload.refuse(error),
+    }
 }
 
 /// Deletes an object.
