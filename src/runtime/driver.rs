@@ -40,7 +40,6 @@ use gossip_cdn_store::{Room, Store};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-pub use self::changes::Change;
 use self::changes::Changes;
 use self::core::{Core, Message, Task};
 pub use self::handle::{Handle, Inbox, Stopped, channel};
@@ -228,13 +227,9 @@ impl Driver {
         let changes = &self.core.changes;
         match task {
             Task::Call(call, target, request) => {
-                let calling = changes.on_call(target.id, &request.body);
+                let note_exchange = changes.on_call(target.id, &request.body);
                 let answer = self.peers.call(target, request);
-                self.act(async move {
-                    let answer = answer.await;
-                    calling.answered(answer.is_ok());
-                    Input::Answered(call, answer)
-                });
+                self.act(async move { Input::Answered(call, answer.await.inspect(|_| note_exchange())) });
             }
             Task::Join(call, address, mut join) => {
                 let blobs = self.store.usage().live_blobs;

@@ -3,7 +3,6 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_runtime::driver::Change;
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Event;
 use gossip_cdn_service::Service;
@@ -22,14 +21,12 @@ pub(crate) async fn events(request: HttpRequest, service: Data<Service>, state: 
     Ok(state.streams.open(Watched::new(service.driver.changes().listen(event), &request, &service)))
 }
 
-fn event(change: &Change) -> Event {
-    let (name, shown) = match change {
-        Change::Record { blob, winner, deleted, versions } => {
-            ("record", EventData::Record { id: blob.to_string(), version: winner.to_string(), deleted: *deleted, versions: *versions })
-        }
-        Change::Holder { blob, node } => ("holder", EventData::Holder { id: blob.to_string(), node: node.to_string() }),
-        Change::Member { id, state } => ("member", EventData::Member { id: id.to_string(), state: state.name() }),
-        Change::Exchange { from, to, kind } => ("exchange", EventData::Exchange { from: from.to_string(), to: to.to_string(), kind }),
+fn event(data: &EventData) -> Event {
+    let name = match data {
+        EventData::Record { .. } => "record",
+        EventData::Holder { .. } => "holder",
+        EventData::Member { .. } => "member",
+        EventData::Exchange { .. } => "exchange",
     };
-    Event { id: None, name, data: serde_json::to_string(&shown).unwrap_or_default() }
+    Event { id: None, name, data: serde_json::to_string(data).unwrap_or_default() }
 }

@@ -16,11 +16,11 @@ use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError, PlacementSta
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreError, VersionId};
+use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Feed;
 use gossip_cdn_store::{Generation, History, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::changes::Change;
 use super::core::Message;
 use super::exchanged::Exchanged;
 
@@ -39,7 +39,7 @@ pub struct Handle {
     messages: mpsc::Sender<Message>,
     delivered: watch::Receiver<u64>,
     history_persists: watch::Receiver<HistoryPersists>,
-    changes: Feed<Change>,
+    changes: Feed<EventData>,
     exchanged: Exchanged,
     /// Whether the core knows no other live member.
     alone: Arc<AtomicBool>,
@@ -51,7 +51,7 @@ pub struct Inbox {
     pub(super) messages: mpsc::Receiver<Message>,
     pub(super) delivered: watch::Sender<u64>,
     pub(super) history_persists: watch::Sender<HistoryPersists>,
-    pub(super) changes: Feed<Change>,
+    pub(super) changes: Feed<EventData>,
     pub(super) exchanged: Exchanged,
     pub(super) alone: Arc<AtomicBool>,
 }
@@ -274,7 +274,7 @@ impl Handle {
     }
 
     /// The feed of changes.
-    pub fn changes(&self) -> &Feed<Change> {
+    pub fn changes(&self) -> &Feed<EventData> {
         &self.changes
     }
 

@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::model::calls::PersistId;
 use gossip_cdn_protocol::{Persist, StoreError};
+use gossip_cdn_schema::events::EventData;
 use gossip_cdn_store::{Room, Store};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::Instant;
-
-use super::Change;
 
 /// How long a persist that may wait is held back: longer than one client takes from one message to the next.
 const COMPANY: Duration = Duration::from_millis(5);
@@ -25,7 +24,7 @@ const COMPANY: Duration = Duration::from_millis(5);
 pub(super) struct Persists {
     store: Store,
     /// Not passed to the writer yet; each with the changes to announce once it is durable.
-    asked: VecDeque<(Persist, Vec<Change>)>,
+    asked: VecDeque<(Persist, Vec<EventData>)>,
     /// When to pass on `asked`, while all of them may wait.
     until: Option<Instant>,
     /// Passed to the writer, oldest first.
@@ -38,7 +37,7 @@ pub(super) struct Writing {
     /// How many changes of the message history it has.
     pub(super) history: u64,
     /// What to announce if it is durable.
-    pub(super) told: Vec<Change>,
+    pub(super) told: Vec<EventData>,
     durable: oneshot::Receiver<Result<(), StoreError>>,
 }
 
@@ -47,7 +46,7 @@ impl Persists {
         Self { store, asked: VecDeque::new(), until: None, writing: VecDeque::new() }
     }
 
-    pub(super) fn push(&mut self, persist: Persist, told: Vec<Change>) {
+    pub(super) fn push(&mut self, persist: Persist, told: Vec<EventData>) {
         if !persist.may_wait {
             self.until = None;
         } else if self.asked.is_empty() {
