@@ -40,7 +40,6 @@ use gossip_cdn_store::{Room, Store};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-use self::changes::Changes;
 use self::core::{Core, Message, Task};
 pub use self::handle::{Handle, Inbox, Stopped, channel};
 use self::registrations::Registrations;
@@ -88,9 +87,8 @@ impl Driver {
         transfers: Transfers,
         lan: Option<RunningLan>,
     ) -> Result<Self, StoreError> {
-        let Inbox { messages, delivered, history_persists, changes: feed, exchanged, alone } = inbox;
-        let changes = Changes { feed, exchanged, me: store.identity().id };
-        let core = Core::new(build()?, clock, &store, changes, delivered, history_persists, alone);
+        let Inbox { messages, changes, outlets } = inbox;
+        let core = Core::new(build()?, clock, &store, changes, outlets);
         let committed = Arc::new(Notify::new());
         let told = Arc::clone(&committed);
         store.on_commit(move || told.notify_one());

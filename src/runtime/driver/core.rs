@@ -44,6 +44,14 @@ pub(super) enum Task {
     Heartbeat(Heartbeat),
 }
 
+/// What the core tells its handles without being asked.
+#[derive(Debug)]
+pub(super) struct Outlets {
+    pub(super) delivered: watch::Sender<u64>,
+    pub(super) history_persists: watch::Sender<HistoryPersists>,
+    pub(super) alone: Arc<AtomicBool>,
+}
+
 /// The protocol core, and the calls that wait for it.
 pub(super) struct Core {
     pub(super) node: Node<Store>,
@@ -54,9 +62,7 @@ pub(super) struct Core {
     requests: BTreeMap<PeerCall, oneshot::Sender<Result<Envelope<Answer>, Refusal>>>,
     next_call: u64,
     generation: Generation,
-    delivered: watch::Sender<u64>,
-    history_persists: watch::Sender<HistoryPersists>,
-    alone: Arc<AtomicBool>,
+    outlets: Outlets,
     pub(super) tasks: Vec<Task>,
     /// When the core wants its next tick.
     deadline: Option<protocol::Instant>,
@@ -71,15 +77,7 @@ pub(super) struct Core {
 }
 
 impl Core {
-    pub(super) fn new(
-        node: Node<Store>,
-        clock: Clock,
-        store: &Store,
-        changes: Changes,
-        delivered: watch::Sender<u64>,
-        history_persists: watch::Sender<HistoryPersists>,
-        alone: Arc<AtomicBool>,
-    ) -> Self {
+    pub(super) fn new(node: Node<Store>, clock: Clock, store: &Store, changes: Changes, outlets: Outlets) -> Self {
         Self {
             node,
             clock,
@@ -89,9 +87,7 @@ impl Core {
             requests: BTreeMap::new(),
             next_call: 0,
             generation: store.generation(),
-            delivered,
-            history_persists,
-            alone,
+            outlets,
             tasks: Vec::new(),
             deadline: None,
             leaving: false,
@@ -137,7 +133,7 @@ impl Core {
     pub(super) fn let_go(&mut self) {
         self.tasks.clear();
         self.persists.let_go();
-        self.history_persists.send_modify(|history_persists| history_persists.done = history_persists.asked);
+        self.outlets.history_persists.send_modify(|history_persists| history_persists.done = history_persists.asked);
     }
 
     /// The same, but also drops the calls that still wait.
@@ -161,7 +157,7 @@ impl Core {
             && let Some((Writing { token, history, told, .. }, result)) = self.persists.written()
         {
             self.changes.tell(told.into_iter().filter(|_| result.is_ok()));
-            self.history_persists.send_modify(|history_persists| history_persists.done += history);
+            self.outlets.history_persists.send_modify(|history_persists| history_persists.done += history);
             self.handle(Input::Persisted(token, result));
         }
     }
@@ -205,9 +201,9 @@ impl Core {
         let changes = |output: &Output| if let Output::Persist(persist) = output { persist.history.len() as u64 } else { 0 };
         let asked: u64 = outputs.iter().map(changes).sum();
         if asked > 0 {
-            self.history_persists.send_modify(|history_persists| history_persists.asked += asked);
+            self.outlets.history_persists.send_modify(|history_persists| history_persists.asked += asked);
         }
-        self.alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
+        self.outlets.alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         outputs.drain(..).for_each(|output| self.perform(output));
         self.outputs = outputs;
         self.deadline = self.node.deadline();
@@ -238,7 +234,7 @@ impl Core {
             }
             Output::Event(event) => {
                 if let Event::Delivered(place) = &event {
-                    self.delivered.send_replace(place.index);
+                    self.outlets.delivered.send_replace(place.index);
                 }
                 self.changes.on_event(&event);
                 self.event_log.write(&event);

@@ -21,7 +21,8 @@ use gossip_cdn_server::events::Feed;
 use gossip_cdn_store::{Generation, History, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::core::Message;
+use super::changes::Changes;
+use super::core::{Message, Outlets};
 use super::exchanged::Exchanged;
 
 /// Most commands and requests waiting for the driver.
@@ -49,11 +50,8 @@ pub struct Handle {
 #[derive(Debug)]
 pub struct Inbox {
     pub(super) messages: mpsc::Receiver<Message>,
-    pub(super) delivered: watch::Sender<u64>,
-    pub(super) history_persists: watch::Sender<HistoryPersists>,
-    pub(super) changes: Feed<EventData>,
-    pub(super) exchanged: Exchanged,
-    pub(super) alone: Arc<AtomicBool>,
+    pub(super) changes: Changes,
+    pub(super) outlets: Outlets,
 }
 
 /// How many changes of the message history the core asked the disk for, and how many of them are durable or have
@@ -71,18 +69,11 @@ pub fn channel(store: Store) -> (Handle, Inbox) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING);
     let (telling, delivered) = watch::channel(0);
     let (count_persists, history_persists) = watch::channel(HistoryPersists::default());
-    let (changes, exchanged) = (Feed::default(), Exchanged::default());
-    let alone = Arc::default();
-    let handle = Handle {
-        store,
-        messages: sender,
-        delivered,
-        history_persists,
-        changes: changes.clone(),
-        exchanged: exchanged.clone(),
-        alone: Arc::clone(&alone),
-    };
-    (handle, Inbox { messages: receiver, delivered: telling, history_persists: count_persists, changes, exchanged, alone })
+    let changes = Changes { feed: Feed::default(), exchanged: Exchanged::default(), me: store.identity().id };
+    let (Changes { feed, exchanged, .. }, alone) = (changes.clone(), Arc::default());
+    let outlets = Outlets { delivered: telling, history_persists: count_persists, alone: Arc::clone(&alone) };
+    let handle = Handle { store, messages: sender, delivered, history_persists, changes: feed, exchanged, alone };
+    (handle, Inbox { messages: receiver, changes, outlets })
 }
 
 impl Handle {

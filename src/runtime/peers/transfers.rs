@@ -20,8 +20,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use awc::Client;
 use awc::error::PayloadError;
+use awc::{Client, ClientResponse};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
@@ -33,6 +33,7 @@ use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Envelope, PayloadRequest, PayloadsRequest};
 use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store};
+use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
@@ -150,8 +151,8 @@ impl TransferWorker {
                         drop(done.send(refused(&fetch)));
                     }
                     Some((fetch, rate, done)) => {
-                        let head = head(&self.store, &self.cluster);
-                        running.push(Box::pin(carry(client.clone(), self.store.clone(), head, bucket.throttle(rate), fetch, done)));
+                        let route = Route { client: client.clone(), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
+                        running.push(Box::pin(carry(route, self.store.clone(), bucket.throttle(rate), fetch, done)));
                     }
                     None => return,
                 },
@@ -166,7 +167,14 @@ fn refused(fetch: &Fetch) -> Results {
     fetch.wants.iter().map(|missing| (missing.hash, Err(FetchError::Local))).collect()
 }
 
-async fn carry(client: Client, store: Store, head: Envelope<()>, throttle: Throttle, fetch: Fetch, mut done: oneshot::Sender<Results>) {
+/// The way to one holder, and the envelope of the requests to it.
+struct Route {
+    client: Client,
+    head: Envelope<()>,
+    holder: Target,
+}
+
+async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut done: oneshot::Sender<Results>) {
     let results = async {
         // Other transfers may have taken the room. The payloads that are left out count as failed.
         let (mut wants, mut bookings) = (Vec::new(), Vec::new());
@@ -179,9 +187,9 @@ async fn carry(client: Client, store: Store, head: Envelope<()>, throttle: Throt
         match &wants[..] {
             [] => refused(&fetch),
             [missing] if missing.size > SMALL => {
-                vec![(missing.hash, fetch_large(&client, &store, &head, throttle, &fetch.from, missing).await)]
+                vec![(missing.hash, fetch_large(&route, &store, throttle, missing).await)]
             }
-            wants => fetch_small(&client, &store, &head, &fetch.from, wants).await,
+            wants => fetch_small(&route, &store, wants).await,
         }
     };
     tokio::select! {
@@ -191,13 +199,7 @@ async fn carry(client: Client, store: Store, head: Envelope<()>, throttle: Throt
     }
 }
 
-async fn post<T: serde::Serialize>(
-    client: &Client,
-    holder: &Target,
-    path: &str,
-    head: &Envelope<()>,
-    body: T,
-) -> Result<awc::ClientResponse<impl Stream<Item = Result<Bytes, PayloadError>> + Unpin>, FetchError> {
+async fn post(Route { client, head, holder }: &Route, path: &str, body: impl Serialize) -> Result<ClientResponse, FetchError> {
     let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchError::Local)?;
     let url = url(head.sender, holder.key, &holder.address, path);
     let request = client.post(url).content_type("application/json").no_decompress().timeout(IDLE).send_body(json);
@@ -234,19 +236,12 @@ where
     }
 }
 
-async fn fetch_large(
-    client: &Client,
-    store: &Store,
-    head: &Envelope<()>,
-    mut throttle: Throttle,
-    holder: &Target,
-    missing: &Missing,
-) -> Result<(), FetchError> {
+async fn fetch_large(route: &Route, store: &Store, mut throttle: Throttle, missing: &Missing) -> Result<(), FetchError> {
     let (begun, Missing { hash, size, .. }) = (store.clone(), missing.clone());
     // This blocks while it reads what an earlier run left of the payload.
     let incoming = spawn_blocking(move || begun.incoming(hash, size));
     let mut incoming = incoming.await.map_err(|_| FetchError::Local)?.map_err(|fault| local(missing, &fault))?;
-    incoming.comes_from(holder.id);
+    incoming.comes_from(route.holder.id);
     loop {
         tokio::select! {
             () = throttle.turn() => {}
@@ -259,7 +254,7 @@ async fn fetch_large(
             Next::Over => return incoming.finish().await.map_err(|_| FetchError::Busy),
         };
         let range = part.range();
-        let fetching = fetch_part(client, store, head, holder, (missing, Arc::new(part)));
+        let fetching = fetch_part(route, store, missing, Arc::new(part));
         match throttle.count(range.end - range.start, fetching).await {
             // Another transfer has the part, and this holder is too slow to get another one for now.
             Err(PartError::Lost) if !incoming.is_over() => return Err(FetchError::Busy),
@@ -282,18 +277,12 @@ impl From<FetchError> for PartError {
     }
 }
 
-async fn fetch_part(
-    client: &Client,
-    store: &Store,
-    head: &Envelope<()>,
-    holder: &Target,
-    (missing, part): (&Missing, Arc<Part>),
-) -> Result<(), PartError> {
+async fn fetch_part(route: &Route, store: &Store, missing: &Missing, part: Arc<Part>) -> Result<(), PartError> {
     let range = part.range();
     let request = PayloadRequest { hash: missing.hash, offset: range.start, end: range.end };
     let mut pace = Pace::start();
     let mut response = tokio::select! {
-        response = post(client, holder, "/gossip/payload", head, request) => response?,
+        response = post(route, "/gossip/payload", request) => response?,
         () = part.lost() => return Err(PartError::Lost),
     };
     let (pieces, received) = mpsc::channel(PIECES);
@@ -353,12 +342,12 @@ impl io::Read for Pieces {
     }
 }
 
-async fn fetch_small(client: &Client, store: &Store, head: &Envelope<()>, holder: &Target, wants: &[Missing]) -> Results {
+async fn fetch_small(route: &Route, store: &Store, wants: &[Missing]) -> Results {
     let hashes: Vec<ContentHash> = wants.iter().map(|missing| missing.hash).collect();
     let all = |fault| hashes.iter().map(|hash| (*hash, Err(fault))).collect();
     let request = PayloadsRequest { hashes: hashes.clone() };
     let pace = Pace::start();
-    let mut response = match post(client, holder, "/gossip/payloads", head, request).await {
+    let mut response = match post(route, "/gossip/payloads", request).await {
         Ok(response) => response,
         Err(fault) => return all(fault),
     };
@@ -460,7 +449,8 @@ mod tests {
         let (server, client) = (super::super::tests::server(), client(&super::super::tests::own()));
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope { version: 1, cluster: "test".into(), sender, incarnation: 1, body: () };
-        let ask = async |address: String| post(&client, &Target::new(None, address), "/gossip/payload", &head, ()).await.err();
+        let route = |address| Route { client: client.clone(), head: head.clone(), holder: Target::new(None, address) };
+        let ask = async |address: String| post(&route(address), "/gossip/payload", ()).await.err();
         for (status, fault) in [(404, FetchError::Absent), (429, FetchError::Busy), (503, FetchError::Busy), (409, FetchError::Busy)] {
             assert_eq!(ask(format!("{server}/{status}")).await, Some(fault), "{status}");
         }
