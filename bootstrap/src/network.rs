@@ -14,7 +14,7 @@ use gossip_cdn_protocol::wire::{Envelope, Introduction, Join, VERSION};
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_server::clock::Clock;
 use gossip_cdn_server::events::{Feed, Listener};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::disk::{Disk, Found};
 use crate::events::Change;
@@ -59,7 +59,7 @@ impl Network {
     pub fn join(&self, join: Join) -> (Taken, Envelope<Introduction>) {
         let now = self.clock.now();
         let (taken, body) = {
-            let mut registry = self.registry();
+            let mut registry = self.registry.lock();
             let taken = registry.join(now, join.clone());
             let founder = registry.names(now.instant, &join, taken);
             (taken, Introduction { members: registry.introduce(now.instant, &join.member, taken), founder })
@@ -76,13 +76,13 @@ impl Network {
 
     /// Expires silent members, and sends an event for each one that died.
     pub fn expire(&self) {
-        let died = self.registry().expire(self.clock.now().instant);
+        let died = self.registry.lock().expire(self.clock.now().instant);
         died.into_iter().for_each(|id| self.changes.tell(Change::Member { id, state: MemberState::Dead }));
     }
 
     /// Whether there is nothing to write.
     pub fn is_saved(&self) -> bool {
-        self.registry().is_saved()
+        self.registry.lock().is_saved()
     }
 
     /// Writes all unsaved changes and returns when they are durable. It blocks.
@@ -90,7 +90,7 @@ impl Network {
         // A caller that had to wait here usually finds that the commit before it saved its change.
         let disk = self.disk.lock();
         let Some(disk) = disk.as_ref() else { return };
-        let unsaved = self.registry().take_unsaved();
+        let unsaved = self.registry.lock().take_unsaved();
         if unsaved.members.is_empty() {
             return;
         }
@@ -101,7 +101,7 @@ impl Network {
                 }
             }
             Err(fault) => {
-                self.registry().keep_unsaved(unsaved);
+                self.registry.lock().keep_unsaved(unsaved);
                 if !self.failed.swap(true, Ordering::Relaxed) {
                     tracing::error!("the member registry cannot be written to disk and is kept in memory for now: {fault}");
                 }
@@ -124,7 +124,7 @@ impl Network {
     /// All members.
     pub fn shown(&self) -> Vec<Listing> {
         let now = self.clock.now().instant;
-        self.registry().shown(now)
+        self.registry.lock().shown(now)
     }
 
     /// A feed of all changes from now on.
@@ -135,11 +135,6 @@ impl Network {
     /// How many members are in which state.
     pub fn counts(&self) -> [(MemberState, u64); 3] {
         let now = self.clock.now().instant;
-        self.registry().counts(now)
-    }
-
-    fn registry(&self) -> MutexGuard<'_, Registry> {
-        // A panic under this lock breaks no invariant, so a poisoned lock is still usable.
-        self.registry.lock()
+        self.registry.lock().counts(now)
     }
 }

@@ -55,14 +55,7 @@ async fn start_demo(config: DemoConfig) -> Result<RunningDemo, StartError> {
 
 /// The same fault with a remedy that fits the demo, which has no `--listen`.
 fn of_demo(fault: impl Into<StartError>) -> StartError {
-    match fault.into() {
-        StartError::Listen(error) | StartError::Bootstrap(gossip_cdn_bootstrap::StartError::Listen(error)) => StartError::Ports(error),
-        other @ (StartError::Ports(_)
-        | StartError::Store(_)
-        | StartError::Unreadable(_)
-        | StartError::Lan(..)
-        | StartError::Config(_)
-        | StartError::Bootstrap(_)
-        | StartError::System(_)) => other,
-    }
+    let fault = fault.into();
+    let (StartError::Listen(error) | StartError::Bootstrap(gossip_cdn_bootstrap::StartError::Listen(error))) = fault else { return fault };
+    StartError::Ports(error)
 }

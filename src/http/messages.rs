@@ -32,14 +32,11 @@ use gossip_cdn_store::History;
 use serde::Deserialize;
 
 use crate::auth::{self, MayAdmin, MayWrite};
+use crate::blobs::list::page_limit;
 use crate::blobs::upload::{content_length, content_type};
 use crate::body;
 use crate::errors::{self, HttpError, refuse_upload};
 
-/// Messages of a page by default.
-const LIMIT: usize = 100;
-/// Most messages of a page; a higher limit is lowered to this.
-const MAX_LIMIT: usize = 1000;
 /// How long a client waits for the delivery by default.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait that a client may ask for.
@@ -223,10 +220,7 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
 #[get("/messages")]
 pub(crate) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let told = service.driver.status().await?;
-    let limit = match wish.limit.unwrap_or(LIMIT) {
-        0 => return Err(Error::Invalid("bad-query", "`limit` must be at least 1.".to_owned()).into()),
-        limit => limit.min(MAX_LIMIT),
-    };
+    let limit = page_limit(wish.limit)?;
     let history = service.driver.history().await?;
     let (messages, next) = match wish.status.as_deref() {
         None | Some("delivered") => delivered(history.as_ref(), wish.after.as_deref(), limit, told.id)?,

@@ -32,6 +32,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, VERSION};
+use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::stream::Stream as Connection;
 use gossip_cdn_server::tasks::Tasks;
@@ -178,11 +179,8 @@ async fn read<'a, P>(request: &RequestHead, caller: Caller, mut body: P, context
 where
     P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
-    let json = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).is_some_and(|value| {
-        let essence = value.split(';').next().unwrap_or_default();
-        essence.trim().eq_ignore_ascii_case("application/json")
-    });
-    if !json {
+    let media_type = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    if media_type.is_none_or(|text| essence(text) != "application/json") {
         context.strangers.count(request, Misbehaviour::Malformed);
         return Err(errors::not_json());
     }

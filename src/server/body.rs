@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::Sha256Digest;
 use sha2::{Digest as _, Sha256};
 
-use crate::timeout::{Budget, ClientTimeout};
+use crate::timeout::ClientTimeout;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, PayloadError>>>>;
 
@@ -26,22 +26,12 @@ struct Inner {
     digest: Option<Sha256>,
 }
 
-/// The next chunk of a body, or its end; `None` if neither comes before the timeout.
-async fn next<P>(payload: &mut P, left: &mut Budget) -> Option<Option<Result<Bytes, PayloadError>>>
-where
-    P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
-{
-    left.wait(payload.next(), |chunk| chunk.as_ref().and_then(|chunk| chunk.as_ref().ok()).map_or(0, Bytes::len)).await
-}
-
 impl Body {
     /// Reads `payload` until it ends or the client times out.
     pub fn new(payload: Payload, client_timeout: ClientTimeout) -> Self {
         let chunks = stream::unfold((payload, client_timeout.begin()), |(mut payload, mut left)| async move {
-            let chunk = match next(&mut payload, &mut left).await {
-                Some(chunk) => chunk?,
-                None => Err(PayloadError::Io(io::ErrorKind::TimedOut.into())),
-            };
+            let next = left.wait(payload.next(), |chunk| chunk.as_ref().and_then(|chunk| chunk.as_ref().ok()).map_or(0, Bytes::len));
+            let chunk = next.await.unwrap_or_else(|| Some(Err(PayloadError::Io(io::ErrorKind::TimedOut.into()))))?;
             Some((chunk, (payload, left)))
         });
         // The form parser polls again after the end.

@@ -1,6 +1,6 @@
 //! Opens the listening socket and runs the HTTP server. Plain HTTP and TLS share one port.
 
-use std::fmt::{self, Debug};
+use std::fmt::Debug;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -50,12 +50,6 @@ pub struct Settings {
     pub drain: Duration,
     /// How to answer clients that begin with TLS. They are not understood if `None`.
     pub tls: Option<ChooseTls>,
-}
-
-impl Debug for Settings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Settings").field("workers", &self.workers).field("drain", &self.drain).finish_non_exhaustive()
-    }
 }
 
 /// Listens on `address`, which the error names.

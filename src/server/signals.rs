@@ -3,12 +3,11 @@
 use std::future::Future;
 use std::io;
 
+use tokio::signal::unix::{SignalKind, signal};
+
 /// Takes over all these signals now, and resolves at the first of them. Call it on a tokio runtime, before the process
 /// says that it serves.
-#[cfg(unix)]
 pub fn shutdown() -> io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;
@@ -17,17 +16,6 @@ pub fn shutdown() -> io::Result<impl Future<Output = ()>> {
             _ = hang_up.recv() => tracing::info!("received SIGHUP; shutting down"),
             _ = interrupt.recv() => tracing::info!("received SIGINT; shutting down"),
             _ = terminate.recv() => tracing::info!("received SIGTERM; shutting down"),
-        }
-    })
-}
-
-/// Resolves at Ctrl-C.
-#[cfg(not(unix))]
-pub fn shutdown() -> io::Result<impl Future<Output = ()>> {
-    Ok(async {
-        if let Err(error) = tokio::signal::ctrl_c().await {
-            tracing::error!("cannot listen for Ctrl-C: {error}");
-            std::future::pending::<()>().await;
         }
     })
 }

@@ -32,11 +32,6 @@ impl Stream {
         if let Self::Tls(tls) = self { Some(tls.get_ref().1) } else { None }
     }
 
-    /// Whether the connection is encrypted.
-    pub fn is_encrypted(&self) -> bool {
-        matches!(self, Self::Tls(_))
-    }
-
     fn bytes(self: Pin<&mut Self>) -> Pin<&mut dyn Bytes> {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp),

@@ -103,12 +103,15 @@ impl ResolvesClientCert for OwnKey {
     }
 }
 
+/// Whether the signature of a handshake is valid.
+type Verdict = Result<HandshakeSignatureValid, Error>;
+
 /// Accepts every Ed25519 key whose secret the other end has.
 #[derive(Debug)]
 struct AnyNode(WebPkiSupportedAlgorithms);
 
 impl AnyNode {
-    fn verify(&self, said: &[u8], key: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+    fn verify(&self, said: &[u8], key: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
         verify_tls13_signature_with_raw_key(said, &SubjectPublicKeyInfoDer::from(key.as_ref()), signed, &self.0)
     }
 }
@@ -130,21 +133,11 @@ impl ServerCertVerifier for AnyNode {
         key_in(key).map(|_| ServerCertVerified::assertion()).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Verdict {
         Err(outdated())
     }
 
-    fn verify_tls13_signature(
-        &self,
-        said: &[u8],
-        key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls13_signature(&self, said: &[u8], key: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
         self.verify(said, key, signed)
     }
 
@@ -166,21 +159,11 @@ impl ClientCertVerifier for AnyNode {
         key_in(key).map(|_| ClientCertVerified::assertion()).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Verdict {
         Err(outdated())
     }
 
-    fn verify_tls13_signature(
-        &self,
-        said: &[u8],
-        key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls13_signature(&self, said: &[u8], key: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
         self.verify(said, key, signed)
     }
 

@@ -40,7 +40,7 @@ impl Transport {
 
 /// Notes whether a new connection is encrypted, and whether it comes from this machine.
 pub fn on_connect(connection: &Stream, data: &mut Extensions) {
-    if connection.is_encrypted() {
+    if connection.tls().is_some() {
         data.insert(Encrypted);
     }
     if matches!((connection.tcp().local_addr(), connection.tcp().peer_addr()), (Ok(ours), Ok(theirs)) if ours.ip() == theirs.ip()) {

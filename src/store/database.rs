@@ -118,6 +118,11 @@ impl DatabaseFile {
         let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
         act(file).inspect_err(|error| self.health.degrade(Degraded::of_io(error)))
     }
+
+    /// Like [`Self::at`], for an operation that a test can make fail.
+    fn perform(&self, operation: Operation<'_>, act: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        self.at(|file| self.faults.inject(file, operation).and_then(|()| act(file)))
+    }
 }
 
 impl StorageBackend for DatabaseFile {
@@ -126,31 +131,19 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.at(|file| {
-            self.faults.inject(file, Operation::Read)?;
-            file.read_exact_at(out, offset)
-        })
+        self.perform(Operation::Read, |file| file.read_exact_at(out, offset))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.at(|file| {
-            self.faults.inject(file, Operation::Resize)?;
-            file.set_len(len)
-        })
+        self.perform(Operation::Resize, |file| file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.at(|file| {
-            self.faults.inject(file, Operation::Sync)?;
-            file.sync_data()
-        })
+        self.perform(Operation::Sync, File::sync_data)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.at(|file| {
-            self.faults.inject(file, Operation::Write(offset, data))?;
-            file.write_all_at(data, offset)
-        })
+        self.perform(Operation::Write(offset, data), |file| file.write_all_at(data, offset))
     }
 
     fn close(&self) -> io::Result<()> {

@@ -180,14 +180,6 @@ impl Journal {
         Ok(true)
     }
 
-    /// The bodies of the records that the tables lack, with their sequences.
-    #[cfg(test)]
-    pub(super) fn bodies(&self) -> io::Result<Vec<(u64, Vec<u8>)>> {
-        let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len()).unwrap_or(self.capacity)];
-        self.file.read_exact_at(&mut bytes, 0)?;
-        Ok((self.first..self.sequence).zip(self.chain(&bytes, self.first).into_iter().map(|(_, body)| body)).collect())
-    }
-
     /// Continues in the other half. Returns false if the database does not have all records of that half yet.
     pub(super) fn turn(&mut self) -> bool {
         if self.first < self.turned {
@@ -239,6 +231,15 @@ mod tests {
     use super::*;
 
     const KEY: [u8; 32] = [7; 32];
+
+    impl Journal {
+        /// The bodies of the records that the tables lack, with their sequences.
+        pub(crate) fn bodies(&self) -> io::Result<Vec<(u64, Vec<u8>)>> {
+            let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len()).unwrap_or(self.capacity)];
+            self.file.read_exact_at(&mut bytes, 0)?;
+            Ok((self.first..self.sequence).zip(self.chain(&bytes, self.first).into_iter().map(|(_, body)| body)).collect())
+        }
+    }
     const SMALL: usize = 16 * BLOCK;
 
     fn open(path: &Path, sequence: u64) -> (Journal, Vec<Vec<u8>>) {

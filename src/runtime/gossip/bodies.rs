@@ -19,7 +19,7 @@ use actix_web::web::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::wire::{BULK_CALL, MAX_BODY};
 use gossip_cdn_server::problem::Problem;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -93,10 +93,6 @@ impl Bodies {
         let _reader = self.readers.acquire().await.map_err(Problem::internal)?;
         spawn_blocking(move || read(&json)).await.map_err(Problem::internal)
     }
-
-    fn taken(&self) -> MutexGuard<'_, BTreeMap<Option<IpAddr>, usize>> {
-        self.taken.lock()
-    }
 }
 
 impl Share<'_> {
@@ -105,7 +101,7 @@ impl Share<'_> {
         if bytes <= self.bytes {
             return true;
         }
-        let (mut taken, more) = (self.of.taken(), bytes - self.bytes);
+        let (mut taken, more) = (self.of.taken.lock(), bytes - self.bytes);
         let (all, own) = (taken.values().sum::<usize>(), taken.get(&self.from).copied().unwrap_or(0));
         let fits = all + more <= MOST && own + more <= MOST / 2;
         if fits {
@@ -118,7 +114,7 @@ impl Share<'_> {
 
 impl Drop for Share<'_> {
     fn drop(&mut self) {
-        let mut taken = self.of.taken();
+        let mut taken = self.of.taken.lock();
         if let Some(own) = taken.get_mut(&self.from) {
             *own -= self.bytes;
             if *own == 0 {
@@ -151,7 +147,7 @@ mod tests {
         };
         let calls: Vec<_> = (0..20).map(|n| unfinished(n / 10)).collect();
         tokio::task::yield_now().await;
-        let taken: Vec<usize> = bodies.taken().values().copied().collect();
+        let taken: Vec<usize> = bodies.taken.lock().values().copied().collect();
         assert!(taken.len() == 2 && taken.iter().all(|taken| (MOST / 2 - MAX_BODY..=MOST / 2).contains(taken)), "{taken:?}");
         let large = bodies.receive(None, &mut pieces(63)).await;
         assert_eq!(large.unwrap_err().status_code().as_u16(), 503);
@@ -163,7 +159,7 @@ mod tests {
         }
         ended.sort_unstable();
         assert!(ended.iter().all(|status| [408, 503].contains(status)) && ended[0] == 408, "{ended:?}");
-        assert!(bodies.taken().is_empty(), "everything is given back");
+        assert!(bodies.taken.lock().is_empty(), "everything is given back");
     }
 
     #[tokio::test]

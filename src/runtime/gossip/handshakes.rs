@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A guess: many times what a newcomer opens before its first call is answered.
@@ -36,7 +36,7 @@ struct Callers {
 impl Handshakes {
     /// Counts a handshake, and returns whether to go on with it.
     pub(super) fn admit(&self, from: IpAddr) -> bool {
-        let mut callers = self.callers();
+        let mut callers = self.0.lock();
         if callers.members.contains(&from) {
             return true;
         }
@@ -50,15 +50,11 @@ impl Handshakes {
 
     /// A member has called from that address.
     pub(super) fn on_member(&self, from: IpAddr) {
-        let members = &mut self.callers().members;
+        let members = &mut self.0.lock().members;
         if members.len() >= MAX_ADDRESSES {
             members.clear();
         }
         members.insert(from);
-    }
-
-    fn callers(&self) -> MutexGuard<'_, Callers> {
-        self.0.lock()
     }
 }
 

@@ -18,7 +18,7 @@ use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_schema::map::Report;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -59,17 +59,17 @@ impl Reports {
         let asked = due.into_iter().map(async |(id, target)| (id, peers.status(own, &target, TIMEOUT).await));
         for (id, answer) in join_all(asked).await {
             if let Some(report) = answer.as_deref().and_then(|body| report_of(id, body)) {
-                self.heard().members.entry(id).or_default().said = Some((report, Instant::now()));
+                self.0.lock().members.entry(id).or_default().said = Some((report, Instant::now()));
             }
         }
-        let heard = self.heard();
+        let heard = self.0.lock();
         heard.members.iter().filter_map(|(id, known)| Some((*id, known.said.clone()?))).collect()
     }
 
     /// Begins a round if one is due. Returns the members to ask, with their addresses.
     fn due(&self, members: &[MemberView]) -> Vec<(NodeId, Target)> {
         let now = Instant::now();
-        let mut heard = self.heard();
+        let mut heard = self.0.lock();
         heard.members.retain(|id, _| members.iter().any(|view| view.member.id == *id));
         if heard.round.is_some_and(|round| now.duration_since(round) < PAUSE) {
             return Vec::new();
@@ -83,11 +83,6 @@ impl Reports {
             heard.members.entry(view.member.id).or_default().asked = Some(now);
         }
         due.into_iter().map(|view| (view.member.id, view.member.target())).collect()
-    }
-
-    fn heard(&self) -> MutexGuard<'_, Heard> {
-        // A panic in between can leave an older report, but breaks no invariant.
-        self.0.lock()
     }
 }
 
@@ -188,7 +183,7 @@ mod tests {
         members.truncate(3);
         members[2].member.state = MemberState::Dead;
         assert_eq!(reports.due(&members).len(), 1, "the dead are not asked");
-        assert_eq!(reports.heard().members.len(), 2, "nothing is kept of who is no member any more");
+        assert_eq!(reports.0.lock().members.len(), 2, "nothing is kept of who is no member any more");
     }
 
     #[actix_web::test]
