@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::Value;
 
-use super::client::{Client, collect, with_query};
+use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
 use super::list::{PAGE, size_of};
 use super::screen::{Screen, entries, printable, table, text_of};
@@ -171,16 +171,12 @@ fn rows(page: &Value) -> String {
 
 /// Makes a bucket unless it is there, and returns its description.
 pub(super) async fn make(client: &Client, bucket: &str) -> Result<Value, CommandError> {
-    change(client, Method::PUT, &format!("/-/buckets/{bucket}")).await
+    client.change(Method::PUT, &format!("/-/buckets/{bucket}")).await
 }
 
 /// Makes a bucket public or private, and returns its description.
 pub(super) async fn set_public(client: &Client, bucket: &str, is_public: bool) -> Result<Value, CommandError> {
-    change(client, Method::PATCH, &format!("/-/buckets/{bucket}?public={is_public}")).await
-}
-
-async fn change(client: &Client, method: Method, path: &str) -> Result<Value, CommandError> {
-    client.parse(&collect(client.success(client.write(method, path).send_body("")).await?).await?)
+    client.change(Method::PATCH, &format!("/-/buckets/{bucket}?public={is_public}")).await
 }
 
 async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandError> {

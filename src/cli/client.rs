@@ -139,6 +139,11 @@ impl Client {
         self.parse(&collect(self.success(request.send()).await?).await?)
     }
 
+    /// Sends a request without a body that changes something, and returns the JSON of the response.
+    pub(crate) async fn change(&self, method: Method, path: &str) -> Result<Value, CommandError> {
+        self.parse(&collect(self.success(self.write(method, path).send_body("")).await?).await?)
+    }
+
     /// Reads the body of an answer as JSON.
     pub(crate) fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CommandError> {
         serde_json::from_slice(body).map_err(|error| {

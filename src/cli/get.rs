@@ -10,7 +10,7 @@
 //!    file with the same name. It adds the blob's id to the name instead.
 
 mod fetch;
-mod part;
+pub(crate) mod part;
 
 use std::io;
 use std::path::{Path, PathBuf, is_separator};

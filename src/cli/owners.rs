@@ -10,8 +10,7 @@ use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
-use super::client::{Client, collect};
-use super::error::{CommandError, Tally};
+use super::error::Tally;
 use super::screen::{Screen, entries, text_of};
 use super::{Connection, Outcome};
 
@@ -88,7 +87,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
-    let answer = post(&connection.admin().await, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    let answer = connection.admin().await.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
     screen.note(&format!(
         "Run this command on {place} before {}, adding --listen and --data. A node that has joined stays a member until \
@@ -129,14 +128,10 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
 
 pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
     let KeyCommand::Backup(connection) = arguments.command;
-    screen.line(&text_of(&post(&connection.admin().await, "/key/backup").await?, "key"))?;
+    screen.line(&text_of(&connection.admin().await.change(Method::POST, "/key/backup").await?, "key"))?;
     screen.note(
         "Keep this key secret, and store it away from this machine. It never expires. To restore it, save it in a \
          file and start a node with `--join FILE`. The backup lists the current members. Make a new one when they change.",
     );
     Ok(Tally::default())
-}
-
-async fn post(client: &Client, path: &str) -> Result<Value, CommandError> {
-    client.parse(&collect(client.success(client.write(Method::POST, path).send()).await?).await?)
 }

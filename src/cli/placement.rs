@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::layout::CopyCount;
 use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
-use super::client::{Client, collect, with_query};
+use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, entries, text_of};
 use super::{Connection, Outcome};
@@ -52,7 +52,7 @@ fn setting(text: &str) -> Result<(&'static str, Option<String>), String> {
 }
 
 async fn change(client: &Client, query: &[(&str, Option<String>)]) -> Result<Value, CommandError> {
-    client.parse(&collect(client.success(client.write(Method::POST, &with_query("/-/placement", query)).send()).await?).await?)
+    client.change(Method::POST, &with_query("/-/placement", query)).await
 }
 
 fn number(value: &Value, name: &str) -> u64 {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::{BlobId, Payload, Stamp, VersionId, WallTime};
+use gossip_cdn_protocol::{BlobId, Payload, Stamp, Version, VersionId, WallTime};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -170,6 +170,17 @@ impl BlobResponse {
     /// Its file name or key, or else its id.
     pub fn name(&self) -> &str {
         self.file_name.as_ref().or(self.key.as_ref()).unwrap_or(&self.id)
+    }
+}
+
+impl LiveVersion {
+    /// Describes a live version of `blob`. `now` is the latest date that it shows.
+    pub fn new(blob: BlobId, live: &Version, now: WallTime) -> Self {
+        let BlobResponse { version, created, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256, .. } =
+            BlobResponse::new("", blob, live.id(), live.content.payload(), now);
+        let clock = live.clock.iter().map(|(node, stamp)| (node.to_string(), stamp.to_string())).collect();
+        let (stamp, origin) = (live.stamp.to_string(), live.origin.to_string());
+        Self { version, clock, stamp, created, origin, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256 }
     }
 }
 

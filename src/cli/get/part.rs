@@ -63,7 +63,7 @@ impl Part {
 }
 
 /// The hash of a file.
-pub(super) fn hash_of(path: &Path) -> Result<ContentHash, CommandError> {
+pub(crate) fn hash_of(path: &Path) -> Result<ContentHash, CommandError> {
     let mut hasher = blake3::Hasher::new();
     let read = File::open(path).and_then(|file| hasher.update_reader(file).map(|hasher| hasher.finalize()));
     read.map(|hash| ContentHash(*hash.as_bytes())).map_err(|error| CommandError::of_file("read", path, &error))

@@ -6,7 +6,6 @@
 //! 3. The first error stops the command. Running it again uploads the remaining files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_schema::keys::escaped;
@@ -18,6 +17,7 @@ use crate::Outcome;
 use crate::bucket::{self, KeyRef};
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
+use crate::get::part::hash_of;
 use crate::screen::{Screen, entries, printable, text_of};
 
 /// The size and the BLAKE3 of the files that a bucket has already, by their paths in the folder.
@@ -107,6 +107,5 @@ async fn is_present(source: &UploadSource, present: &Present) -> bool {
     let there = source.below.as_ref().and_then(|below| present.get(below)).filter(|(size, _)| *size == source.size.unwrap_or_default());
     // A pipe can be read only once.
     let Some(((_, hash), path)) = there.zip(source.path.clone().filter(|path| path.is_file())) else { return false };
-    let hashing = spawn_blocking(move || blake3::Hasher::new().update_reader(File::open(path)?).map(|hasher| hasher.finalize()));
-    matches!(hashing.await, Ok(Ok(found)) if found.to_hex().as_str() == hash)
+    matches!(spawn_blocking(move || hash_of(&path)).await, Ok(Ok(found)) if found.to_string() == *hash)
 }

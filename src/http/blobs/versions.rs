@@ -2,9 +2,8 @@
 
 use actix_web::web::{Data, ReqData};
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_protocol::{BlobId, Record, Version, WallTime};
-use gossip_cdn_schema::blobs::{LiveVersion, Versions, written};
-use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_protocol::{BlobId, Record};
+use gossip_cdn_schema::blobs::{LiveVersion, Versions};
 use gossip_cdn_schema::links::link_of;
 use gossip_cdn_service::{Error, Service};
 
@@ -27,29 +26,9 @@ pub(crate) async fn versions(request: HttpRequest, blob: ReqData<BlobId>, servic
         url: link_of(&origin_of(&request, &service.settings), blob, named),
         winner: winner.id().to_string(),
         reason: reason(&record),
-        versions: record.versions().iter().map(|version| shown(version, now)).collect(),
+        versions: record.versions().iter().map(|version| LiveVersion::new(blob, version, now)).collect(),
     };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(answer))
-}
-
-fn shown(version: &Version, now: WallTime) -> LiveVersion {
-    let payload = version.content.payload();
-    LiveVersion {
-        version: version.id().to_string(),
-        clock: version.clock.iter().map(|(node, stamp)| (node.to_string(), stamp.to_string())).collect(),
-        stamp: version.stamp.to_string(),
-        created: written(version.stamp, now),
-        origin: version.origin.to_string(),
-        deleted: payload.is_none(),
-        size: payload.map(|payload| payload.size),
-        etag: payload.map(|payload| entity_tag(&payload.hash)),
-        media_type: payload.map(|payload| payload.media_type.clone()),
-        file_name: payload.and_then(|payload| payload.file_name.clone()),
-        bucket: payload.and_then(|payload| Some(payload.object.as_ref()?.bucket.clone())),
-        key: payload.and_then(|payload| Some(payload.object.as_ref()?.key.clone())),
-        blake3: payload.map(|payload| payload.hash.to_string()),
-        sha256: payload.map(|payload| payload.sha256.to_string()),
-    }
 }
 
 /// Explains which rule picked the winner, with the values that it compared.
@@ -77,7 +56,7 @@ fn reason(record: &Record) -> String {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::{Content, NodeId, Stamp, VectorClock};
+    use gossip_cdn_protocol::{Content, NodeId, Stamp, VectorClock, Version};
 
     use super::*;
 
