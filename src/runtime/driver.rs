@@ -275,15 +275,14 @@ mod tests {
     use gossip_cdn_protocol::node::{Config, Identity};
     use gossip_cdn_protocol::{Node, PublicKey};
     use gossip_cdn_server::tls::OwnKey;
-    use gossip_cdn_store::Writer;
+    use gossip_cdn_store::{Options, Writer};
     use tokio::task::unconstrained;
 
     use super::*;
-    use crate::fixture;
 
     /// A driver that does not run yet.
     fn driver(dir: &std::path::Path) -> (Driver, Handle, Writer) {
-        let (store, writer) = fixture::store(dir);
+        let (store, writer) = Store::open(dir, Options::small("test", [7; 32])).unwrap();
         let (clock, read) = (Clock::new(), store.clone());
         let build = move || {
             let identity = read.identity();

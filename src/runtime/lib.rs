@@ -9,7 +9,5 @@
 //! Control messages go through the core. Payload bytes go directly between the network and the store.
 
 pub mod driver;
-#[cfg(test)]
-mod fixture;
 pub mod gossip;
 pub mod peers;

@@ -16,8 +16,6 @@ pub mod auth;
 pub mod blobs;
 pub mod buckets;
 mod error;
-#[cfg(test)]
-mod fixture;
 pub mod jobs;
 pub mod media;
 pub mod multipart;

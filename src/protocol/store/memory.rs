@@ -18,11 +18,14 @@ use crate::model::owner::OwnerId;
 use crate::model::record::Record;
 use crate::store::{Missing, Store};
 
-/// A map of records, empty at first, with either no payload or every payload. A clone is the same store.
+/// A map of records, empty at first, with either no payload or every payload. A clone is the same store. It
+/// keeps every payload, always has room, and has no layout, grants or history.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
     rows: Rc<RefCell<BTreeMap<RecordKey, (StateHash, Record)>>>,
     holds_all: bool,
+    /// Sorted by hash.
+    missing: Vec<Missing>,
 }
 
 impl MemoryStore {
@@ -31,13 +34,18 @@ impl MemoryStore {
         Self { holds_all: true, ..Self::default() }
     }
 
+    /// A store that reports these payloads as missing. They must be sorted by hash.
+    pub fn with_missing(missing: Vec<Missing>) -> Self {
+        Self { missing, ..Self::default() }
+    }
+
     /// Inserts a record, or replaces the one with that key.
     pub fn put(&self, key: RecordKey, state: StateHash, record: Record) {
         self.rows.borrow_mut().insert(key, (state, record));
     }
 }
 
-impl BasicStore for MemoryStore {
+impl Store for MemoryStore {
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
         Ok(self.rows.borrow().get(&key).map(|(_, record)| record.clone()))
     }
@@ -55,55 +63,12 @@ impl BasicStore for MemoryStore {
         Ok(self.holds_all)
     }
 
-    fn missing(&self, _: Option<ContentHash>, _: usize) -> Result<Vec<Missing>, StoreError> {
-        Ok(vec![])
+    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
+        Ok(self.missing.iter().filter(|missing| Some(missing.hash) > after).take(limit).cloned().collect())
     }
 
     fn payload_bytes(&self) -> Result<u64, StoreError> {
         Ok(0)
-    }
-}
-
-/// The part of a [`Store`] that a test has to supply. The resulting store keeps every payload, always has room, and has
-/// no layout, grants or history.
-pub trait BasicStore {
-    /// See [`Store::record`].
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError>;
-    /// See [`Store::keys`].
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError>;
-    /// See [`Store::items`].
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError>;
-    /// See [`Store::holds`].
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError>;
-    /// See [`Store::missing`].
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError>;
-    /// See [`Store::payload_bytes`].
-    fn payload_bytes(&self) -> Result<u64, StoreError>;
-}
-
-impl<T: BasicStore> Store for T {
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
-        BasicStore::record(self, key)
-    }
-
-    fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
-        BasicStore::keys(self, hash)
-    }
-
-    fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
-        BasicStore::items(self, from, limit)
-    }
-
-    fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
-        BasicStore::holds(self, hash)
-    }
-
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
-        BasicStore::missing(self, after, limit)
-    }
-
-    fn payload_bytes(&self) -> Result<u64, StoreError> {
-        BasicStore::payload_bytes(self)
     }
 
     fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreError> {
@@ -111,7 +76,7 @@ impl<T: BasicStore> Store for T {
     }
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
-        Ok(BasicStore::holds(self, hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
+        Ok(self.holds(hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
     }
 
     fn names(&self, _hash: ContentHash) -> Result<Option<Names>, StoreError> {

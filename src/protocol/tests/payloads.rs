@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::io::{Fetch, FetchError, Outbox};
-use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey};
+use gossip_cdn_protocol::model::item::{KeyHash, RecordKey, StateHash};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::store::memory::BasicStore;
+use gossip_cdn_protocol::store::memory::MemoryStore;
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, Payload, PublicKey, Record, Sha256Digest,
-    Stamp, StoreError, VectorClock, Version,
+    Stamp, VectorClock, Version,
 };
 
 /// Payloads that are missing.
@@ -27,72 +27,50 @@ fn member(n: u8) -> Member {
     }
 }
 
-/// A store in which every record names a payload, and none is here.
-struct Bereft;
-
-impl Bereft {
-    fn hash(n: u64) -> ContentHash {
-        let mut hash = [0; 32];
-        hash[..8].copy_from_slice(&n.to_be_bytes());
-        ContentHash(hash)
-    }
-
-    fn number(hash: ContentHash) -> u64 {
-        u64::from_be_bytes(hash.0[..8].try_into().expect("eight bytes"))
-    }
+/// The hash of the payload with that number.
+fn hash(n: u64) -> ContentHash {
+    let mut hash = [0; 32];
+    hash[..8].copy_from_slice(&n.to_be_bytes());
+    ContentHash(hash)
 }
 
-impl BasicStore for Bereft {
-    fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
+fn number(hash: ContentHash) -> u64 {
+    u64::from_be_bytes(hash.0[..8].try_into().expect("eight bytes"))
+}
+
+/// A store in which every record names a payload, and none is here.
+fn bereft() -> MemoryStore {
+    let key = |n| RecordKey { hash: KeyHash(n), blob: BlobId(uuid::Uuid::from_u128(n.into())) };
+    let store = MemoryStore::with_missing((0..MISSING).map(|n| Missing { hash: hash(n), size: 1, key: key(n) }).collect());
+    let (origin, stamp) = (member(2).id, Stamp(1));
+    for n in 0..MISSING {
         let payload = Payload {
-            hash: Self::hash(key.hash.0),
+            hash: hash(n),
             sha256: Sha256Digest([0; 32]),
             size: 1,
             media_type: "text/plain".into(),
             file_name: None,
             object: None,
         };
-        let (origin, stamp) = (member(2).id, Stamp(1));
-        let mut clock = VectorClock::default();
-        clock.include(origin, stamp);
-        Ok(Some(Record::from(vec![Version { stamp, origin, content: Content::Payload(payload), clock, more: Default::default() }])))
+        let clock = VectorClock::from_iter([(origin, stamp)]);
+        let version = Version { stamp, origin, content: Content::Payload(payload), clock, more: Default::default() };
+        store.put(key(n), StateHash(n), Record::from(vec![version]));
     }
-
-    fn keys(&self, _: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
-        Ok(vec![])
-    }
-
-    fn items(&self, _: RecordKey, _: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
-        Ok(vec![])
-    }
-
-    fn holds(&self, _: ContentHash) -> Result<bool, StoreError> {
-        Ok(false)
-    }
-
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
-        let key = |n| RecordKey { hash: KeyHash(n), blob: BlobId(uuid::Uuid::from_u128(n.into())) };
-        let first = after.map_or(0, |after| Self::number(after) + 1);
-        Ok((first..MISSING).take(limit).map(|n| Missing { hash: Self::hash(n), size: 1, key: key(n) }).collect())
-    }
-
-    fn payload_bytes(&self) -> Result<u64, StoreError> {
-        Ok(0)
-    }
+    store
 }
 
 /// How many different payloads a core asks another node for in ten seconds. The other node has one in `each`, or none.
 fn asked_for(each: Option<u64>) -> usize {
     let config = Config::new("c", member(1).address);
     let identity = Identity { key: member(1).key, incarnation: 1 };
-    let mut core = Node::new(config, identity, vec![member(2)], vec![], Bereft, [7; 32], Now::default()).expect("it can be read");
+    let mut core = Node::new(config, identity, vec![member(2)], vec![], bereft(), [7; 32], Now::default()).expect("it can be read");
     let (mut asked, mut fetches): (BTreeSet<ContentHash>, Vec<Fetch>) = Default::default();
     for tick in 0..2000 {
         let now = Now { instant: Instant(tick * 5000), ..Now::default() };
         let mut out = Outbox::new();
         core.handle(now, Input::Tick, &mut out);
         for Fetch { transfer, wants, .. } in std::mem::take(&mut fetches) {
-            let is_there = |hash| each.is_some_and(|each| Bereft::number(hash).is_multiple_of(each));
+            let is_there = |hash| each.is_some_and(|each| number(hash).is_multiple_of(each));
             let results =
                 wants.iter().map(|want| (want.hash, if is_there(want.hash) { Ok(()) } else { Err(FetchError::Absent) })).collect();
             core.handle(now, Input::Fetched(transfer, results), &mut out);

@@ -121,12 +121,14 @@ impl Persists {
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_store::Options;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn what_nobody_waits_for_goes_with_what_is_urgent_or_after_a_while() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, _writer) = crate::fixture::store(dir.path());
+        let (store, _writer) = Store::open(dir.path(), Options::small("test", [7; 32])).unwrap();
         let mut persists = Persists::new(store);
         let mut handed_on = |may_wait: Option<bool>| {
             may_wait.into_iter().for_each(|may_wait| persists.push(Persist { may_wait, ..Persist::default() }, vec![]));

@@ -203,16 +203,15 @@ mod tests {
     use gossip_cdn_protocol::{Content, ContentHash, NodeId, Persist, Sha256Digest, Stamp, VectorClock, Version};
     use gossip_cdn_runtime::driver::{self, Inbox};
     use gossip_cdn_server::tasks::Tasks;
-    use gossip_cdn_store::{INLINE_MAX, Next, Pin, Writer};
+    use gossip_cdn_store::{INLINE_MAX, Next, Options, Pin, Store, Writer};
     use uuid::Uuid;
 
     use super::super::Limits;
     use super::*;
-    use crate::fixture;
 
     /// Blobs in a folder of their own, and a core that never answers. Nothing is committed until the writer runs.
     fn blobs(dir: &std::path::Path) -> (Blobs, Writer, Inbox) {
-        let (store, writer) = fixture::store(dir);
+        let (store, writer) = Store::open(dir, Options::small("test", [7; 32])).unwrap();
         let (driver, inbox) = driver::channel(store.clone());
         let tasks = Tasks::new(|_| panic!("a reader leaves no work behind"));
         (Blobs::new(store, driver, tasks, Limits { max_blob: 1 << 30, max_uploads: 1 }), writer, inbox)

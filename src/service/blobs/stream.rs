@@ -135,6 +135,8 @@ async fn read_file(file: Arc<File>, offset: u64, length: usize) -> io::Result<By
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_store::{Options, Store};
+
     use std::io::Write as _;
 
     use futures_util::TryStreamExt as _;
@@ -180,7 +182,7 @@ mod tests {
     #[tokio::test]
     async fn a_payload_that_arrives_shorter_than_said_is_an_error_not_an_endless_body() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, _writer) = crate::fixture::store(dir.path());
+        let (store, _writer) = Store::open(dir.path(), Options::small("test", [7; 32])).unwrap();
         let hash = gossip_cdn_protocol::ContentHash::of(b"");
         let _incoming = store.incoming(hash, 0).unwrap();
         let body: io::Result<Vec<Bytes>> = read(Source::Arriving(store.next_arriving(hash).await), 0..10).try_collect().await;

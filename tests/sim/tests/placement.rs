@@ -13,16 +13,21 @@ use crate::closed::seconds;
 
 const BLOBS: u64 = 40;
 
-fn blob(n: u64) -> BlobId {
+pub(crate) fn blob(n: u64) -> BlobId {
     BlobId(uuid::Uuid::from_u128(n.into()))
 }
 
 /// A network whose nodes may be away for a minute.
 fn network(nodes: usize, copies: u8) -> World {
+    network_with(nodes, copies, 60)
+}
+
+/// A network that keeps this many copies (0 means all), and whose nodes may be away for this many seconds.
+pub(crate) fn network_with(nodes: usize, copies: u8, away: u32) -> World {
     let mut world = World::calm(1, false);
     world.acquainted(nodes);
     world.run_for(seconds(1));
-    world.set_copies(0, copies, 60);
+    world.set_copies(0, copies, away);
     world.run_for(seconds(5));
     world
 }

@@ -3,29 +3,21 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::Command;
 use gossip_cdn_protocol::io::Reply;
 use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Command};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};
 
 use crate::closed::seconds;
+use crate::placement::{blob, network_with};
 
 const STEP: Duration = Duration::from_millis(1);
 
-fn blob(n: u64) -> BlobId {
-    BlobId(uuid::Uuid::from_u128(n.into()))
-}
-
 /// A network that keeps this many copies; 0 means all.
 fn network(nodes: usize, copies: u8) -> World {
-    let mut world = World::calm(1, false);
-    world.acquainted(nodes);
-    world.run_for(seconds(1));
-    world.set_copies(0, copies, 3600);
-    world.run_for(seconds(5));
-    world
+    network_with(nodes, copies, 3600)
 }
 
 /// Runs the world until the call is answered. Returns the reply and the simulated time that it took.
