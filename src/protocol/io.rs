@@ -510,7 +510,7 @@ pub struct HistoryStatus {
 }
 
 /// Counters since the start of the process. A core that follows another continues its counters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize)]
 pub struct Counters {
     /// Exchanges begun by this node.
     pub exchanges: u64,

@@ -64,7 +64,7 @@ pub struct StatusResponse {
     /// Statistics about this node's message history (message log).
     pub history: HistoryResponse,
     /// Protocol counters since the node started.
-    pub counters: BTreeMap<&'static str, u64>,
+    pub counters: BTreeMap<String, u64>,
     /// Counters for payload transfers from other nodes since the node started.
     pub transfers: BTreeMap<&'static str, u64>,
     /// Counts of corrupted data found on this node.

@@ -100,8 +100,8 @@ fn counters(registry: &mut Registry, service: &Service, status: &Status) {
         ("payloads_replaced", "Damaged payloads replaced with an intact copy from another node", replaced),
         ("records_found_damaged", "Records found damaged at startup", records),
     ];
-    let of_core =
-        status::named(&status.counters).into_iter().map(|(name, value)| (name, "Peer protocol counter, also shown in /status", value));
+    let named = status::named(&status.counters);
+    let of_core = named.iter().map(|(name, &value)| (name.as_str(), "Peer protocol counter, also shown in /status", value));
     for (name, help, value) in of_store.into_iter().chain(of_core).chain(status::transfers(&service.store.traffic())) {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);

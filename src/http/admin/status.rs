@@ -127,7 +127,7 @@ pub(crate) async fn status(may_write: Option<MayWrite>, service: Data<Service>, 
         transaction: transaction(&told.history),
         epoch: epoch(&told.history, told.id),
         history: history(&told.history, &service.store)?,
-        counters: named(&told.counters).into_iter().chain([("commits", service.store.commits())]).collect(),
+        counters: named(&told.counters).into_iter().chain([("commits".to_owned(), service.store.commits())]).collect(),
         transfers: transfers(&service.store.traffic()).into_iter().map(|(name, _, value)| (name, value)).collect(),
         damage: damage(&service.store),
         scrub: crate::admin::scrub::describe(state.scrub.state()),
@@ -151,24 +151,6 @@ pub(crate) fn transfers(traffic: &TrafficCounts) -> [(&'static str, &'static str
 }
 
 /// The counters of the core with their names in JSON and metrics.
-pub(crate) fn named(counters: &Counters) -> Vec<(&'static str, u64)> {
-    macro_rules! named {
-        ($($name:ident)*) => {{
-            // This names every field, so that a new counter cannot be forgotten here.
-            let Counters { $($name),* } = *counters;
-            vec![$((stringify!($name), $name)),*]
-        }};
-    }
-    named! {
-        exchanges exchanges_equal
-        reconciliations reconciliations_done reconciliations_refused reconciliation_calls
-        items_compared differences_found decode_failures fallbacks calls_failed
-        writes records_received conflicts
-        fetches payloads_fetched fetches_failed
-        stamps_far_ahead refutations
-        heartbeats_sent heartbeats_heard heartbeats_ignored
-        probes probes_indirect suspicions confirmations suspicions_false deaths
-        snapshots snapshot_pages snapshot_records snapshot_partitions_skipped snapshot_pages_served
-        keys_taken
-    }
+pub(crate) fn named(counters: &Counters) -> BTreeMap<String, u64> {
+    serde_json::to_value(counters).and_then(serde_json::from_value).unwrap_or_default()
 }
