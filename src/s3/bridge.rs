@@ -52,6 +52,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         principal: Cell::default(),
         is_shared: Cell::new(false),
         buffered: Cell::new(0),
+        trailers: Cell::new(None),
         answer: Cell::new(None),
     });
     if let Some(answer) = preflight(&call) {

@@ -7,7 +7,7 @@ use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::Bucket;
-use s3s::{S3Request, S3Response, dto};
+use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
 use super::read::find;
@@ -47,8 +47,8 @@ impl Call {
     }
 }
 
-pub(super) async fn list_buckets(call: &Call, request: S3Request<dto::ListBucketsInput>) -> Answer<dto::ListBucketsOutput> {
-    let dto::ListBucketsInput { continuation_token, max_buckets, prefix, .. } = request.input;
+pub(super) async fn list_buckets(call: &Call, input: dto::ListBucketsInput) -> Answer<dto::ListBucketsOutput> {
+    let dto::ListBucketsInput { continuation_token, max_buckets, prefix, .. } = input;
     let limit = max_buckets.and_then(|most| most.try_into().ok()).unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS);
     let found = call.service.buckets.list(prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default(), limit + 1)?;
     let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
@@ -58,13 +58,13 @@ pub(super) async fn list_buckets(call: &Call, request: S3Request<dto::ListBucket
 }
 
 /// Succeeds also if the bucket is there, because rclone creates it before every upload.
-pub(super) async fn create_bucket(call: &Call, request: S3Request<dto::CreateBucketInput>) -> Answer<dto::CreateBucketOutput> {
-    let name = &request.input.bucket;
+pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) -> Answer<dto::CreateBucketOutput> {
+    let name = &input.bucket;
     Object::new(name, "").validate().map_err(Error::Object)?;
-    if request.input.object_lock_enabled_for_bucket == Some(true) {
+    if input.object_lock_enabled_for_bucket == Some(true) {
         return Err(api_error!(NotImplemented, "This node does not support Object Lock."));
     }
-    let is_public = request.input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
+    let is_public = input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
     if is_public {
         call.may(Right::Read, Resource::Node)?;
     }
@@ -74,58 +74,52 @@ pub(super) async fn create_bucket(call: &Call, request: S3Request<dto::CreateBuc
     Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
 }
 
-pub(super) async fn head_bucket(call: &Call, request: S3Request<dto::HeadBucketInput>) -> Answer<dto::HeadBucketOutput> {
-    call.bucket(&request.input.bucket)?;
+pub(super) async fn head_bucket(call: &Call, input: dto::HeadBucketInput) -> Answer<dto::HeadBucketOutput> {
+    call.bucket(&input.bucket)?;
     Ok(S3Response::new(dto::HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
 }
 
-pub(super) async fn delete_bucket(call: &Call, request: S3Request<dto::DeleteBucketInput>) -> Answer<dto::DeleteBucketOutput> {
-    call.service.buckets.remove(&request.input.bucket).await?;
+pub(super) async fn delete_bucket(call: &Call, input: dto::DeleteBucketInput) -> Answer<dto::DeleteBucketOutput> {
+    call.service.buckets.remove(&input.bucket).await?;
     Ok(S3Response::new(Default::default()))
 }
 
-pub(super) async fn get_bucket_location(
-    call: &Call,
-    request: S3Request<dto::GetBucketLocationInput>,
-) -> Answer<dto::GetBucketLocationOutput> {
-    call.bucket(&request.input.bucket)?;
+pub(super) async fn get_bucket_location(call: &Call, input: dto::GetBucketLocationInput) -> Answer<dto::GetBucketLocationOutput> {
+    call.bucket(&input.bucket)?;
     Ok(S3Response::new(dto::GetBucketLocationOutput { location_constraint: Some(dto::BucketLocationConstraint::from_static(REGION)) }))
 }
 
 /// Says that versioning is off.
-pub(super) async fn get_bucket_versioning(
-    call: &Call,
-    request: S3Request<dto::GetBucketVersioningInput>,
-) -> Answer<dto::GetBucketVersioningOutput> {
-    call.bucket(&request.input.bucket).map(|_| S3Response::new(Default::default()))
+pub(super) async fn get_bucket_versioning(call: &Call, input: dto::GetBucketVersioningInput) -> Answer<dto::GetBucketVersioningOutput> {
+    call.bucket(&input.bucket).map(|_| S3Response::new(Default::default()))
 }
 
 /// Says that object lock is off.
 pub(super) async fn get_object_lock_configuration(
     call: &Call,
-    request: S3Request<dto::GetObjectLockConfigurationInput>,
+    input: dto::GetObjectLockConfigurationInput,
 ) -> Answer<dto::GetObjectLockConfigurationOutput> {
-    call.bucket(&request.input.bucket).and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node does not support Object Lock.")))
+    call.bucket(&input.bucket).and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node does not support Object Lock.")))
 }
 
-pub(super) async fn get_bucket_acl(call: &Call, request: S3Request<dto::GetBucketAclInput>) -> Answer<dto::GetBucketAclOutput> {
-    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&request.input.bucket)?), owner: Some(call.owner()) }))
+pub(super) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -> Answer<dto::GetBucketAclOutput> {
+    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&input.bucket)?), owner: Some(call.owner()) }))
 }
 
-pub(super) async fn put_bucket_acl(call: &Call, request: S3Request<dto::PutBucketAclInput>) -> Answer<dto::PutBucketAclOutput> {
-    call.service.buckets.set_public(&request.input.bucket, call.wants_public()?).await?;
+pub(super) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
+    call.service.buckets.set_public(&input.bucket, call.wants_public()?).await?;
     Ok(S3Response::new(Default::default()))
 }
 
-pub(super) async fn get_object_acl(call: &Call, request: S3Request<dto::GetObjectAclInput>) -> Answer<dto::GetObjectAclOutput> {
-    let dto::GetObjectAclInput { bucket, key, version_id, .. } = request.input;
+pub(super) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
+    let dto::GetObjectAclInput { bucket, key, version_id, .. } = input;
     find(call, &bucket, &key, version_id.as_deref())?;
     Ok(S3Response::new(dto::GetObjectAclOutput { grants: Some(call.grants(&bucket)?), owner: Some(call.owner()), request_charged: None }))
 }
 
 /// Succeeds if the object is already as the client wants it.
-pub(super) async fn put_object_acl(call: &Call, request: S3Request<dto::PutObjectAclInput>) -> Answer<dto::PutObjectAclOutput> {
-    let dto::PutObjectAclInput { bucket, key, version_id, .. } = request.input;
+pub(super) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
+    let dto::PutObjectAclInput { bucket, key, version_id, .. } = input;
     find(call, &bucket, &key, version_id.as_deref())?;
     if call.wants_public()? != call.bucket(&bucket)?.config.is_public {
         return Err(api_error!(NotImplemented, "Objects inherit the ACL of their bucket. Change the bucket's ACL, or use another bucket."));

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::UploadQuota;
+use s3s::StdError;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Md5};
-use s3s::{StdError, TrailingHeaders};
 
 use super::Call;
 use super::errors::{ApiError, api_error};
@@ -153,7 +153,7 @@ impl<'a> Intake<'a> {
     }
 
     /// Checks length and checksums, and charges the client's grant. Returns the entity tag and the checksum.
-    pub(super) async fn finish(self, trailers: Option<TrailingHeaders>) -> Result<Metadata, ApiError> {
+    pub(super) async fn finish(self) -> Result<Metadata, ApiError> {
         let Self { call, size, .. } = self;
         if let Some(announced) = self.announced.filter(|announced| *announced != size) {
             return Err(api_error!(IncompleteBody, "The body has {size} bytes, not the declared {announced}; nothing was written."));
@@ -168,7 +168,7 @@ impl<'a> Intake<'a> {
             }
         }
         if let Some((name, sum)) = &checksum {
-            let trailers = trailers.and_then(|trailers| trailers.take()).unwrap_or_default();
+            let trailers = call.trailers.take().and_then(|trailers| trailers.take()).unwrap_or_default();
             let sent = call.header(name).or_else(|| trailers.get(name)?.to_str().ok());
             if sent.map_or(call.header("x-amz-trailer").is_some(), |sent| sent != sum) {
                 return Err(bad_digest(name));

@@ -9,7 +9,7 @@ use gossip_cdn_service::blobs::{Arrived, Blobs};
 use gossip_cdn_service::multipart::{MAX_PARTS, UploadId, upload_error};
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::crypto::{Checksum as _, Md5};
-use s3s::{S3Request, S3Response, dto};
+use s3s::{S3Response, dto};
 use tokio::sync::OwnedMutexGuard;
 
 use super::checksums::{Algorithm, COMPOSITE, Checksummer, FULL, KIND, Metadata, hex, with_checksum};
@@ -23,9 +23,8 @@ const MIN_PART: u64 = 5 << 20;
 
 pub(super) async fn complete_multipart_upload(
     call: &Call,
-    request: S3Request<dto::CompleteMultipartUploadInput>,
+    input: dto::CompleteMultipartUploadInput,
 ) -> Answer<dto::CompleteMultipartUploadOutput> {
-    let input = request.input;
     let (uploads, upload) = (&call.service.multipart, UploadId::read(&input.upload_id)?.upload);
     let lock = uploads.lock(upload).await;
     let system_metadata = match uploads.completed(upload, &input.bucket, &input.key).await? {

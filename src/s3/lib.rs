@@ -75,6 +75,8 @@ struct Call {
     is_shared: Cell<bool>,
     /// Bytes of the body that `s3s` has taken and not passed on.
     buffered: Cell<usize>,
+    /// The headers that follow the body. They can be taken once the body has been read.
+    trailers: Cell<Option<s3s::TrailingHeaders>>,
     /// An answer that replaces that of `s3s`.
     answer: Cell<Option<HttpResponse>>,
 }
@@ -88,7 +90,8 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl s3s::S3 for Api {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                SendWrapper::new(Box::pin($module::$name(&self.0, request))).await.map_err(|error| self.0.with_request_id(error))
+                self.0.trailers.set(request.trailing_headers);
+                SendWrapper::new(Box::pin($module::$name(&self.0, request.input))).await.map_err(|error| self.0.with_request_id(error))
             })*
         }
     };

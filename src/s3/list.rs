@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use s3s::{S3Request, S3Response, dto};
+use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
 use super::read::{NO_VERSION, tag};
@@ -75,8 +75,8 @@ impl Listing {
     }
 }
 
-pub(super) async fn list_objects(call: &Call, request: S3Request<dto::ListObjectsInput>) -> Answer<dto::ListObjectsOutput> {
-    let dto::ListObjectsInput { bucket, encoding_type, marker, max_keys, .. } = request.input;
+pub(super) async fn list_objects(call: &Call, input: dto::ListObjectsInput) -> Answer<dto::ListObjectsOutput> {
+    let dto::ListObjectsInput { bucket, encoding_type, marker, max_keys, .. } = input;
     let (listing, after) = (Listing::of(call, &bucket, max_keys)?, marker.unwrap_or_default());
     let page = listing.page(call, &bucket, &after, true)?;
     Ok(S3Response::new(dto::ListObjectsOutput {
@@ -95,8 +95,8 @@ pub(super) async fn list_objects(call: &Call, request: S3Request<dto::ListObject
     }))
 }
 
-pub(super) async fn list_objects_v2(call: &Call, request: S3Request<dto::ListObjectsV2Input>) -> Answer<dto::ListObjectsV2Output> {
-    let dto::ListObjectsV2Input { bucket, continuation_token, encoding_type, fetch_owner, max_keys, start_after, .. } = request.input;
+pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input) -> Answer<dto::ListObjectsV2Output> {
+    let dto::ListObjectsV2Input { bucket, continuation_token, encoding_type, fetch_owner, max_keys, start_after, .. } = input;
     let listing = Listing::of(call, &bucket, max_keys)?;
     let cursor = URL_SAFE_NO_PAD.decode(continuation_token.as_deref().unwrap_or_default()).ok().and_then(|key| String::from_utf8(key).ok());
     let cursor = cursor.ok_or_else(|| api_error!(InvalidArgument, "The continuation token is not valid."))?;
@@ -119,11 +119,8 @@ pub(super) async fn list_objects_v2(call: &Call, request: S3Request<dto::ListObj
 }
 
 /// Lists the winners, as S3 lists a bucket without versioning.
-pub(super) async fn list_object_versions(
-    call: &Call,
-    request: S3Request<dto::ListObjectVersionsInput>,
-) -> Answer<dto::ListObjectVersionsOutput> {
-    let dto::ListObjectVersionsInput { bucket, encoding_type, key_marker, max_keys, version_id_marker, .. } = request.input;
+pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVersionsInput) -> Answer<dto::ListObjectVersionsOutput> {
+    let dto::ListObjectVersionsInput { bucket, encoding_type, key_marker, max_keys, version_id_marker, .. } = input;
     let (listing, after) = (Listing::of(call, &bucket, max_keys)?, key_marker.unwrap_or_default());
     let page = listing.page(call, &bucket, &after, true)?;
     let version = |dto::Object { e_tag, key, last_modified, owner, size, .. }| {
@@ -147,11 +144,8 @@ pub(super) async fn list_object_versions(
     }))
 }
 
-pub(super) async fn list_multipart_uploads(
-    call: &Call,
-    request: S3Request<dto::ListMultipartUploadsInput>,
-) -> Answer<dto::ListMultipartUploadsOutput> {
-    let dto::ListMultipartUploadsInput { bucket, encoding_type, key_marker, max_uploads, upload_id_marker, .. } = request.input;
+pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipartUploadsInput) -> Answer<dto::ListMultipartUploadsOutput> {
+    let dto::ListMultipartUploadsInput { bucket, encoding_type, key_marker, max_uploads, upload_id_marker, .. } = input;
     let (listing, after) = (Listing::of(call, &bucket, max_uploads)?, key_marker.unwrap_or_default());
     let uploads = forward::uploads(call, &bucket, &listing.prefix).await?;
     // A folder is an entry without an id.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_service::multipart::{MAX_PARTS, upload_error};
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
-use s3s::{S3Request, S3Response, TrailingHeaders, dto};
+use s3s::{S3Response, dto};
 
 use super::checksums::{Algorithm, COMPOSITE, FULL, Intake, KIND, Metadata, with_checksum};
 use super::errors::{ApiError, api_error};
@@ -13,9 +13,9 @@ use super::{Answer, Call, list, read, timestamp};
 
 pub(super) async fn create_multipart_upload(
     call: &Call,
-    request: S3Request<dto::CreateMultipartUploadInput>,
+    input: dto::CreateMultipartUploadInput,
 ) -> Answer<dto::CreateMultipartUploadOutput> {
-    let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = request.input;
+    let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = input;
     let (mut object, media_type) = described(call, &bucket, &key)?;
     if let Some(algorithm) = Algorithm::of(call)? {
         let is_full = algorithm == Algorithm::Crc64 || call.header(KIND) == Some(FULL);
@@ -40,7 +40,6 @@ async fn put_part(
     (upload, number): (Multipart, i32),
     mut intake: Intake<'_>,
     mut chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
-    trailers: Option<TrailingHeaders>,
 ) -> Result<Metadata, ApiError> {
     let number = number.try_into().ok().filter(|number| (1..=MAX_PARTS).contains(number));
     let number = number.ok_or_else(|| api_error!(InvalidArgument, "Part numbers must be between 1 and {MAX_PARTS}."))?;
@@ -48,21 +47,21 @@ async fn put_part(
     while let Some(chunk) = chunks.next().await {
         part = part.write(&intake.take(chunk)?).await.map_err(upload_error)?;
     }
-    let system_metadata = intake.finish(trailers).await?;
+    let system_metadata = intake.finish().await?;
     part.finish(number, call.now(), system_metadata.clone()).await.map_err(upload_error)?;
     Ok(system_metadata)
 }
 
-pub(super) async fn upload_part(call: &Call, request: S3Request<dto::UploadPartInput>) -> Answer<dto::UploadPartOutput> {
-    let dto::UploadPartInput { bucket, key, upload_id, part_number, body, .. } = request.input;
+pub(super) async fn upload_part(call: &Call, input: dto::UploadPartInput) -> Answer<dto::UploadPartOutput> {
+    let dto::UploadPartInput { bucket, key, upload_id, part_number, body, .. } = input;
     let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
     let intake = Intake::of_body(call, Algorithm::among(&plan.object.system_metadata)).await?;
-    let system_metadata = put_part(call, (upload, part_number), intake, chunks(body), request.trailing_headers).await?;
+    let system_metadata = put_part(call, (upload, part_number), intake, chunks(body)).await?;
     Ok(S3Response::new(with_checksum!(system_metadata, UploadPartOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
 }
 
-pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::UploadPartCopyInput>) -> Answer<dto::UploadPartCopyOutput> {
-    let dto::UploadPartCopyInput { bucket, key, upload_id, part_number, copy_source, copy_source_range, .. } = request.input;
+pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInput) -> Answer<dto::UploadPartCopyOutput> {
+    let dto::UploadPartCopyInput { bucket, key, upload_id, part_number, copy_source, copy_source_range, .. } = input;
     let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
     let found = read::source(call, &copy_source)?;
     let size = found.payload.size;
@@ -76,14 +75,14 @@ pub(super) async fn upload_part_copy(call: &Call, request: S3Request<dto::Upload
     };
     let bytes = read::bytes(call, &found, range.clone()).await?;
     let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.system_metadata)).await?;
-    let system_metadata = put_part(call, (upload, part_number), intake, bytes, None).await?;
+    let system_metadata = put_part(call, (upload, part_number), intake, bytes).await?;
     let result =
         with_checksum!(system_metadata, CopyPartResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()) });
     Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }))
 }
 
-pub(super) async fn list_parts(call: &Call, request: S3Request<dto::ListPartsInput>) -> Answer<dto::ListPartsOutput> {
-    let dto::ListPartsInput { bucket, key, upload_id, max_parts, part_number_marker, .. } = request.input;
+pub(super) async fn list_parts(call: &Call, input: dto::ListPartsInput) -> Answer<dto::ListPartsOutput> {
+    let dto::ListPartsInput { bucket, key, upload_id, max_parts, part_number_marker, .. } = input;
     let (upload, _) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
     let (after, limit) = (part_number_marker.unwrap_or_default().try_into().unwrap_or(MAX_PARTS), list::limit(max_parts)?);
     let found = upload.parts(after, limit + 1).await.map_err(upload_error)?;
@@ -110,11 +109,8 @@ pub(super) async fn list_parts(call: &Call, request: S3Request<dto::ListPartsInp
     }))
 }
 
-pub(super) async fn abort_multipart_upload(
-    call: &Call,
-    request: S3Request<dto::AbortMultipartUploadInput>,
-) -> Answer<dto::AbortMultipartUploadOutput> {
-    let dto::AbortMultipartUploadInput { bucket, key, upload_id, .. } = request.input;
+pub(super) async fn abort_multipart_upload(call: &Call, input: dto::AbortMultipartUploadInput) -> Answer<dto::AbortMultipartUploadOutput> {
+    let dto::AbortMultipartUploadInput { bucket, key, upload_id, .. } = input;
     call.service.multipart.abort(&upload_id, &bucket, &key).await?;
     Ok(S3Response::new(Default::default()))
 }

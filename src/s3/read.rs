@@ -9,7 +9,7 @@ use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::read::Found;
 use http1::{HeaderMap, HeaderName, HeaderValue};
-use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, dto};
+use s3s::{S3Error, S3ErrorCode, S3Response, dto};
 use send_wrapper::SendWrapper;
 
 use super::checksums::{CHECKSUM, KIND, Metadata, with_checksum};
@@ -128,8 +128,8 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) {
     }
 }
 
-pub(super) async fn get_object(call: &Call, request: S3Request<dto::GetObjectInput>) -> Answer<dto::GetObjectOutput> {
-    let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = request.input;
+pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answer<dto::GetObjectOutput> {
+    let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = input;
     let found = find(call, &bucket, &key, version_id.as_deref())?;
     let (mut headers, range) = select(call, &found, range, part_number)?;
     // `s3s` sets the headers that the query overrides.
@@ -147,17 +147,14 @@ pub(super) async fn get_object(call: &Call, request: S3Request<dto::GetObjectInp
     Ok(S3Response::with_headers(dto::GetObjectOutput { body: Some(body), content_range, ..Default::default() }, headers))
 }
 
-pub(super) async fn head_object(call: &Call, request: S3Request<dto::HeadObjectInput>) -> Answer<dto::HeadObjectOutput> {
-    let dto::HeadObjectInput { bucket, key, version_id, range, part_number, .. } = request.input;
+pub(super) async fn head_object(call: &Call, input: dto::HeadObjectInput) -> Answer<dto::HeadObjectOutput> {
+    let dto::HeadObjectInput { bucket, key, version_id, range, part_number, .. } = input;
     let (headers, _) = select(call, &find(call, &bucket, &key, version_id.as_deref())?, range, part_number)?;
     Ok(S3Response::with_headers(Default::default(), headers))
 }
 
-pub(super) async fn get_object_attributes(
-    call: &Call,
-    request: S3Request<dto::GetObjectAttributesInput>,
-) -> Answer<dto::GetObjectAttributesOutput> {
-    let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = request.input;
+pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttributesInput) -> Answer<dto::GetObjectAttributesOutput> {
+    let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = input;
     let Found { version, payload, .. } = find(call, &bucket, &key, version_id.as_deref())?;
     let (system_metadata, limit) = (metadata_of(&payload), list::limit(max_parts)?);
     let object_parts = layout::parts(system_metadata, payload.size).map(|parts| {
@@ -184,7 +181,7 @@ pub(super) async fn get_object_attributes(
 }
 
 /// Objects keep no tags. The AWS CLI asks for them before it copies a large object.
-pub(super) async fn get_object_tagging(call: &Call, request: S3Request<dto::GetObjectTaggingInput>) -> Answer<dto::GetObjectTaggingOutput> {
-    let dto::GetObjectTaggingInput { bucket, key, version_id, .. } = request.input;
+pub(super) async fn get_object_tagging(call: &Call, input: dto::GetObjectTaggingInput) -> Answer<dto::GetObjectTaggingOutput> {
+    let dto::GetObjectTaggingInput { bucket, key, version_id, .. } = input;
     find(call, &bucket, &key, version_id.as_deref()).map(|_| S3Response::new(Default::default()))
 }

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_service::blobs::Arrived;
 use gossip_cdn_service::{media, objects};
-use s3s::{S3Request, S3Response, TrailingHeaders, dto};
+use s3s::{S3Response, dto};
 
 use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
 use super::conditions::{Preconditions, unwritten};
@@ -60,10 +60,9 @@ async fn put(
     (mut object, media_type): (Object, String),
     mut intake: Intake<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
-    trailers: Option<TrailingHeaders>,
 ) -> Result<Metadata, ApiError> {
     let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
-    let mut system_metadata = intake.finish(trailers).await?;
+    let mut system_metadata = intake.finish().await?;
     system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
     object.system_metadata = system_metadata.clone();
     // A client may have removed the bucket while the bytes arrived.
@@ -74,16 +73,15 @@ async fn put(
     written.map(|()| system_metadata).map_err(|error| unwritten(error, expected.tag.is_some()))
 }
 
-pub(super) async fn put_object(call: &Call, request: S3Request<dto::PutObjectInput>) -> Answer<dto::PutObjectOutput> {
-    let described = described(call, &request.input.bucket, &request.input.key)?;
-    let system_metadata =
-        put(call, described, Intake::of_body(call, None).await?, chunks(request.input.body), request.trailing_headers).await?;
+pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answer<dto::PutObjectOutput> {
+    let described = described(call, &input.bucket, &input.key)?;
+    let system_metadata = put(call, described, Intake::of_body(call, None).await?, chunks(input.body)).await?;
     Ok(S3Response::new(with_checksum!(system_metadata, PutObjectOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
 }
 
 /// Reads the source like an upload. The store keeps equal bytes once, so the copy takes no room.
-pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectInput>) -> Answer<dto::CopyObjectOutput> {
-    let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = request.input;
+pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Answer<dto::CopyObjectOutput> {
+    let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = input;
     let (mut object, mut media_type) = described(call, &bucket, &key)?;
     let found = read::source(call, &copy_source)?;
     let (size, source) = (found.payload.size, found.payload.object.clone().unwrap_or_default());
@@ -95,8 +93,7 @@ pub(super) async fn copy_object(call: &Call, request: S3Request<dto::CopyObjectI
     }
     let bytes = read::bytes(call, &found, 0..size).await?;
     let system_metadata =
-        put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.system_metadata)).await?, bytes, None)
-            .await?;
+        put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.system_metadata)).await?, bytes).await?;
     let result = with_checksum!(
         system_metadata,
         CopyObjectResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()), checksum_type: None }
@@ -111,15 +108,15 @@ async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, exp
     Ok(())
 }
 
-pub(super) async fn delete_object(call: &Call, request: S3Request<dto::DeleteObjectInput>) -> Answer<dto::DeleteObjectOutput> {
-    let dto::DeleteObjectInput { bucket, key, version_id, if_match_size: size, if_match_last_modified_time: modified, .. } = request.input;
+pub(super) async fn delete_object(call: &Call, input: dto::DeleteObjectInput) -> Answer<dto::DeleteObjectOutput> {
+    let dto::DeleteObjectInput { bucket, key, version_id, if_match_size: size, if_match_last_modified_time: modified, .. } = input;
     call.bucket(&bucket)?;
     delete(call, &bucket, &key, version_id.as_deref(), Preconditions { size, modified, ..Preconditions::of(call) }).await?;
     Ok(S3Response::new(Default::default()))
 }
 
-pub(super) async fn delete_objects(call: &Call, request: S3Request<dto::DeleteObjectsInput>) -> Answer<dto::DeleteObjectsOutput> {
-    let (bucket, dto::Delete { objects, quiet }) = (&request.input.bucket, request.input.delete);
+pub(super) async fn delete_objects(call: &Call, input: dto::DeleteObjectsInput) -> Answer<dto::DeleteObjectsOutput> {
+    let (bucket, dto::Delete { objects, quiet }) = (&input.bucket, input.delete);
     call.bucket(bucket)?;
     if objects.len() > MAX_DELETES {
         return Err(api_error!(MalformedXML, "One request may delete at most {MAX_DELETES} keys."));
