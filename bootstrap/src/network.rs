@@ -23,7 +23,7 @@ use crate::registry::{Listing, Registry, Taken};
 /// The state that all requests share.
 #[derive(Debug)]
 pub struct Network {
-    cluster: String,
+    pub(crate) cluster: String,
     id: NodeId,
     clock: Clock,
     registry: Mutex<Registry>,
@@ -47,11 +47,6 @@ impl Network {
             failed: AtomicBool::new(false),
             changes: Feed::default(),
         }
-    }
-
-    /// The name of the cluster.
-    pub fn cluster(&self) -> &str {
-        &self.cluster
     }
 
     /// Applies a member's claim, and returns the outcome and the members to introduce to it. The change is not on disk

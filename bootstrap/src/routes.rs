@@ -120,7 +120,7 @@ fn stalled() -> Problem {
 /// Reads a claim. It checks version and cluster first, because the rest of a message of another version may be
 /// unreadable.
 fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, network: &Network) -> Result<Join, Problem> {
-    let cluster = network.cluster();
+    let cluster = network.cluster.as_str();
     if request.content_type() != "application/json" {
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", "Content-Type must be application/json."));
     }
@@ -212,5 +212,5 @@ pub async fn metrics(request: HttpRequest, context: Data<Context>) -> Result<Htt
 #[utoipa::path(tag = "network", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
 pub async fn front(context: Data<Context>) -> HttpResponse {
-    page::respond(context.network.cluster(), &views::map(&context.network.shown()))
+    page::respond(&context.network.cluster, &views::map(&context.network.shown()))
 }

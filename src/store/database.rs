@@ -28,7 +28,7 @@ pub(super) struct Database {
     /// `None` while the database is being opened, or if it cannot be opened.
     database: RwLock<Option<redb::Database>>,
     cache_bytes: usize,
-    health: Arc<Health>,
+    pub(super) health: Arc<Health>,
     faults: Faults,
 }
 
@@ -36,10 +36,6 @@ impl Database {
     /// No database is open yet.
     pub(super) fn new(cache_bytes: usize, faults: Faults) -> Self {
         Self { database: RwLock::default(), cache_bytes, health: Arc::default(), faults }
-    }
-
-    pub(super) fn health(&self) -> &Health {
-        &self.health
     }
 
     /// Begins to read the last commit.

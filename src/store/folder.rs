@@ -134,10 +134,10 @@ struct FormatFile {
 
 /// A data folder, locked until this value is dropped.
 pub(super) struct Folder {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     /// Numbers temporary files, so that no two share a name.
     next: AtomicU64,
-    faults: Faults,
+    pub(super) faults: Faults,
     /// Closing this file releases the lock.
     _lock: File,
 }
@@ -165,16 +165,6 @@ impl Folder {
             at(dir, folder.write_format_file(cluster))?;
         }
         Ok(folder)
-    }
-
-    /// The path of the folder.
-    pub(super) fn dir(&self) -> &Path {
-        &self.dir
-    }
-
-    /// The disk faults that tests inject.
-    pub(super) fn faults(&self) -> &Faults {
-        &self.faults
     }
 
     /// The path of the database.

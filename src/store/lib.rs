@@ -302,7 +302,7 @@ pub struct Store {
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store").field("dir", &self.shared.folder.dir()).finish_non_exhaustive()
+        f.debug_struct("Store").field("dir", &self.shared.folder.dir).finish_non_exhaustive()
     }
 }
 
@@ -333,17 +333,17 @@ impl Store {
 
     /// Marks a reopened store as healthy. The caller has read from it what it needs.
     pub fn recovered(&self) {
-        self.shared.database.health().recover();
+        self.shared.database.health.recover();
     }
 
     /// Why the store cannot write at the moment; `None` if it can.
     pub fn degraded(&self) -> Option<Degraded> {
-        self.shared.database.health().degraded()
+        self.shared.database.health.degraded()
     }
 
     /// Watches [`Self::degraded`].
     pub fn watch_degraded(&self) -> watch::Receiver<Option<Degraded>> {
-        self.shared.database.health().watch()
+        self.shared.database.health.watch()
     }
 
     /// Whether the store failed because the disk was full, and too little is free to reopen it. It needs as much as the
@@ -355,7 +355,7 @@ impl Store {
 
     /// How often the store failed since the start, and how often it was opened again.
     pub fn error_counts(&self) -> (u64, u64) {
-        self.shared.database.health().counts()
+        self.shared.database.health.counts()
     }
 
     /// The present generation of the store. [`Self::reopen`] begins a new one.

@@ -155,13 +155,13 @@ fn open_database(folder: &Folder, database: &Database) -> Result<redb::Database,
     } else if at(&named, folder.has_payloads())? {
         // With an empty database the sweep would remove them all.
         return Err(OpenError::Database {
-            dir: folder.dir().to_owned(),
+            dir: folder.dir.clone(),
             reason: "the database file store.redb is missing, although the folder contains payload files".to_owned(),
         });
     } else {
         folder.temporary_database()
     };
-    database.open(&path).map_err(|error| OpenError::Database { dir: folder.dir().to_owned(), reason: error.to_string() })
+    database.open(&path).map_err(|error| OpenError::Database { dir: folder.dir.clone(), reason: error.to_string() })
 }
 
 /// What the folder holds: the journal, and in memory the rows that only the journal has.
@@ -191,7 +191,7 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     }
     let key = known.unwrap_or_else(|| blake3::derive_key("gossip-cdn 2026 journal of the message history", &options.fresh_key));
     let sequence = if known.is_some() { tables::journaled(&db.begin_read()?)? } else { 0 };
-    let (journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults().clone())?;
+    let (journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults.clone())?;
     if !is_there {
         folder.sync()?;
     }

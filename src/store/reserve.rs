@@ -30,7 +30,7 @@ const GROWTH: u64 = 10;
 
 impl Shared {
     pub(super) fn disk(&self) -> io::Result<Disk> {
-        let disk = rustix::fs::statvfs(self.folder.dir())?;
+        let disk = rustix::fs::statvfs(&self.folder.dir)?;
         let reserve = match self.options.reserve {
             Reserve::Usual => (disk.f_blocks.saturating_mul(disk.f_frsize) / 20).min(1 << 30),
             Reserve::Bytes(bytes) => bytes,

@@ -86,11 +86,7 @@ impl Handle {
     }
 
     async fn command(&self, command: Command) -> Result<Reply, Stopped> {
-        self.command_in(command, None).await
-    }
-
-    async fn command_in(&self, command: Command, generation: Option<Generation>) -> Result<Reply, Stopped> {
-        self.ask(|reply| Message::Command(command, generation, reply)).await
+        self.ask(|reply| Message::Command(command, None, reply)).await
     }
 
     /// Passes a request of another node to the core and returns the answer.
@@ -112,7 +108,7 @@ impl Handle {
     /// its timeout. `generation` is the generation of the store in which the payload was stored here. In a later
     /// generation the write fails, because the payload may be missing.
     pub async fn write(&self, write: Write, generation: Option<Generation>) -> Result<Written, WriteError> {
-        match self.command_in(Command::Write(write), generation).await {
+        match self.ask(|reply| Message::Command(Command::Write(write), generation, reply)).await {
             Ok(Reply::Write(result)) => result,
             Ok(_) | Err(Stopped) => Err(WriteError::Store(StoreError(Stopped.to_string()))),
         }

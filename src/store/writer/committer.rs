@@ -74,11 +74,11 @@ impl Committer {
             tracing::debug!(%error, "the background checkpoint also failed after the write error");
         }
         let shared = &self.shared;
-        shared.database.health().degrade(Degraded::of(error));
+        shared.database.health.degrade(Degraded::of(error));
         // Condemned payloads are not collected any more. Uploads that wait for that continue, and are refused.
         shared.pins.spare_all();
         shared.database.open_read_only(shared.folder.database());
-        let why = shared.database.health().degraded().map_or_else(|| error.to_string(), |degraded| degraded.why);
+        let why = shared.database.health.degraded().map_or_else(|| error.to_string(), |degraded| degraded.why);
         self.error = Some(StoreError(why));
     }
 
@@ -90,7 +90,7 @@ impl Committer {
             Ok(()) => {
                 self.error = None;
                 self.shared.generations.fetch_add(1, Ordering::Relaxed);
-                self.shared.database.health().note_reopening();
+                self.shared.database.health.note_reopening();
                 Ok(())
             }
             Err(error) => {
