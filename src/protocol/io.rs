@@ -503,10 +503,6 @@ pub struct HistoryStatus {
     pub transaction: Transaction,
     /// When the transaction entered its present state, by the current wall clock.
     pub since: WallTime,
-    /// Pages of history fetched since the start.
-    pub pages_fetched: u64,
-    /// Pages of history sent since the start.
-    pub pages_sent: u64,
 }
 
 /// Counters since the start of the process. A core that follows another continues its counters.

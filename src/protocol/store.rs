@@ -7,14 +7,12 @@
 #[cfg(feature = "testing")]
 pub mod memory;
 
-use std::ops::RangeInclusive;
-
 use crate::history::disk::HistoryStore;
 use crate::model::condition::{Decision, Subject};
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::LedgerEntry;
 use crate::model::ids::ContentHash;
-use crate::model::item::{Item, KeyHash, RecordKey, SCAN_PAGE, first_key, next_key};
+use crate::model::item::{Item, KeyHash, RecordKey, first_key};
 use crate::model::keeping::{LocalCopy, Names, Space};
 use crate::model::layout::Layout;
 use crate::model::owner::OwnerId;
@@ -44,22 +42,10 @@ pub trait Store {
     /// At most `limit` committed items from `from` on, in the order of their keys. Reads no record.
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError>;
 
-    /// Calls `each` once for every committed item of these partitions. Reads no record.
-    fn scan(&self, partitions: RangeInclusive<u8>, each: &mut dyn FnMut(Item)) -> Result<(), StoreError> {
-        let mut from = Some(first_key(KeyHash::first_of(*partitions.start())));
-        while let Some(start) = from {
-            let page = self.items(start, SCAN_PAGE)?;
-            let inside = page.iter().take_while(|(key, _)| key.hash.partition() <= *partitions.end());
-            from = if inside.clone().count() < SCAN_PAGE { None } else { page.last().and_then(|(key, _)| next_key(*key)) };
-            inside.for_each(|(_, item)| each(*item));
-        }
-        Ok(())
-    }
-
     /// Counts all committed items into a summary.
     fn count(&self, hasher: &SketchHasher) -> Result<Summary, StoreError> {
         let mut summary = Summary::new(hasher.clone());
-        self.scan(0..=u8::MAX, &mut |item| summary.add(item))?;
+        self.items(first_key(KeyHash(0)), usize::MAX)?.into_iter().for_each(|(_, item)| summary.add(item));
         Ok(summary)
     }
 

@@ -567,9 +567,7 @@ mod tests {
         let items = [1, 10].map(|limit| store.items(first, limit).unwrap());
         let pages = [(1, 1 << 20), (10, 1), (10, 1 << 20)].map(|(limit, budget)| store.records(first, limit, budget).unwrap());
         let keys: Vec<_> = items[1].iter().map(|(key, _)| store.keys(key.hash).unwrap()).collect();
-        let mut scanned = Vec::new();
-        store.scan(0..=u8::MAX, &mut |item| scanned.push(item)).unwrap();
-        scanned.sort_unstable();
+        let scanned = store.items(first, usize::MAX).unwrap();
         let hashes: Vec<_> =
             std::iter::successors(store.next_payload(None).unwrap(), |last| store.next_payload(Some(*last)).unwrap()).collect();
         let moments: Vec<_> = (0..4).map(|n| read_at_once(store, n)).collect();

@@ -67,8 +67,6 @@ pub(super) struct Asking {
     ahead: Option<NodeId>,
     /// For each node, how many exchanges in a row showed that its history differs.
     strikes: BTreeMap<NodeId, u32>,
-    /// Pages fetched since the start.
-    pub(super) pages: u64,
 }
 
 /// The next question to send.
@@ -169,7 +167,6 @@ impl Asking {
 
     /// A page was taken. `next` is where the following page begins; `moved` says whether this one brought anything new.
     pub(super) fn on_page(&mut self, id: SessionId, from: NodeId, next: Option<u64>, moved: bool) {
-        self.pages += 1;
         let Some(session) = self.current(id).filter(|session| session.source == Some(from)) else { return };
         let was_idle = std::mem::replace(&mut session.idle, !moved && next.is_some());
         if session.idle && was_idle {

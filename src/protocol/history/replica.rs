@@ -390,11 +390,6 @@ impl Replica {
         &self.ordered.transaction
     }
 
-    /// Pages of history fetched and sent since the start.
-    pub fn pages(&self) -> (u64, u64) {
-        (self.asking.pages, self.sending.pages)
-    }
-
     /// The coordinator that this node follows.
     pub fn coordinator(&self) -> Option<NodeId> {
         self.ordered.coordinator()

@@ -37,8 +37,6 @@ struct ServedNode {
 #[derive(Debug, Default)]
 pub(super) struct Sending {
     served: BTreeMap<NodeId, ServedNode>,
-    /// Pages sent since the start.
-    pub(super) pages: u64,
 }
 
 impl Sending {
@@ -55,7 +53,6 @@ impl Sending {
 
     /// A page was sent.
     pub(super) fn on_sent(&mut self, node: NodeId, last: bool) {
-        self.pages += 1;
         if last {
             self.served.remove(&node);
         }

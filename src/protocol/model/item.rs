@@ -155,9 +155,6 @@ pub(crate) fn first_eight(hash: &blake3::Hash) -> u64 {
     hash.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
 }
 
-/// How many items a scan of the store takes at a time.
-pub(crate) const SCAN_PAGE: usize = 4096;
-
 /// The first key with that hash.
 pub fn first_key(hash: KeyHash) -> RecordKey {
     RecordKey { hash, blob: BlobId(uuid::Uuid::nil()) }

@@ -410,7 +410,6 @@ impl<S: Store> Node<S> {
 
     pub(super) fn history_status(&self, now: Now) -> HistoryStatus {
         let history = &self.history;
-        let (pages_fetched, pages_sent) = history.pages();
         HistoryStatus {
             founding: history.founding(),
             apart: self.history_clients.apart.values().filter(|(_, met)| now.instant < *met + MET).map(|(founding, _)| *founding).collect(),
@@ -424,8 +423,6 @@ impl<S: Store> Node<S> {
             synchronised: history.is_synchronised(),
             transaction: history.transaction().clone(),
             since: now.wall_at(history.transaction().since),
-            pages_fetched,
-            pages_sent,
         }
     }
 }

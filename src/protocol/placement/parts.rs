@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use crate::model::calls::Sequence;
 use crate::model::time::Instant;
 use crate::placement::transfer::PARALLEL_FROM;
 
@@ -69,13 +70,13 @@ pub struct Parts {
     leases: BTreeMap<LeaseId, Lease>,
     /// At most one for each reader.
     wishes: BTreeMap<WishId, u64>,
-    next: u64,
+    ids: Sequence,
 }
 
 impl Parts {
     /// For a payload of `size` bytes, of which nothing is here.
     pub fn new(size: u64) -> Self {
-        Self { size, here: BTreeMap::new(), leases: BTreeMap::new(), wishes: BTreeMap::new(), next: 0 }
+        Self { size, here: BTreeMap::new(), leases: BTreeMap::new(), wishes: BTreeMap::new(), ids: Sequence::default() }
     }
 
     /// For a payload of which some ranges are here already: whole groups, and the last.
@@ -85,17 +86,12 @@ impl Parts {
         parts
     }
 
-    fn number(&mut self) -> u64 {
-        self.next += 1;
-        self.next
-    }
-
     /// The next part to fetch; `None` if everything is here or on its way, for now.
     pub fn next(&mut self, now: Instant) -> Option<(LeaseId, Range<u64>)> {
         let wished = self.wishes.values().copied().collect::<Vec<_>>();
         let wished = wished.into_iter().find_map(|at| self.take_stalled(now, Some(at)).or_else(|| self.free(at)));
         let range = wished.or_else(|| self.free(0)).or_else(|| self.take_stalled(now, None)).or_else(|| self.split(now))?;
-        let id = LeaseId(self.number());
+        let id = LeaseId(self.ids.next());
         self.leases.insert(id, Lease { at: range.start, end: range.end, brought: 0, begun: now, last: now });
         Some((id, range))
     }
@@ -172,7 +168,7 @@ impl Parts {
 
     /// A reader waits for the bytes at `offset`.
     pub fn wish(&mut self, offset: u64) -> WishId {
-        let id = WishId(self.number());
+        let id = WishId(self.ids.next());
         self.wishes.insert(id, offset);
         id
     }
@@ -212,21 +208,6 @@ impl Parts {
     pub fn is_complete(&self) -> bool {
         self.readable(0) >= self.size
     }
-
-    /// Asserts what must hold at all times.
-    pub fn check(&self) {
-        let mut beyond = None;
-        for (start, end) in &self.here {
-            assert!(start < end && *end <= self.size && beyond.is_none_or(|beyond| beyond < *start), "byte ranges must be disjoint");
-            beyond = Some(*end);
-        }
-        let mut leased: Vec<(u64, u64)> = self.leases.values().map(|lease| (lease.at, lease.end)).filter(|(at, end)| at < end).collect();
-        leased.sort_unstable();
-        assert!(leased.windows(2).all(|pair| pair[0].1 <= pair[1].0), "no byte may be requested from two peers at once");
-        for (at, end) in leased {
-            assert!(self.here.iter().all(|(start, beyond)| *beyond <= at || end <= *start), "received bytes must not be requested");
-        }
-    }
 }
 
 #[cfg(test)]
@@ -236,6 +217,24 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    impl Parts {
+        /// Asserts what must hold at all times.
+        fn check(&self) {
+            let mut beyond = None;
+            for (start, end) in &self.here {
+                assert!(start < end && *end <= self.size && beyond.is_none_or(|beyond| beyond < *start), "byte ranges must be disjoint");
+                beyond = Some(*end);
+            }
+            let mut leased: Vec<(u64, u64)> =
+                self.leases.values().map(|lease| (lease.at, lease.end)).filter(|(at, end)| at < end).collect();
+            leased.sort_unstable();
+            assert!(leased.windows(2).all(|pair| pair[0].1 <= pair[1].0), "no byte may be requested from two peers at once");
+            for (at, end) in leased {
+                assert!(self.here.iter().all(|(start, beyond)| *beyond <= at || end <= *start), "received bytes must not be requested");
+            }
+        }
+    }
 
     const SIZE: u64 = 5 * PART + 100;
 

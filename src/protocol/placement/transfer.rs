@@ -40,7 +40,7 @@ use rand::rngs::ChaCha8Rng;
 
 use crate::io::Fetch;
 use crate::membership::Membership;
-use crate::model::calls::{ClientCall, TransferId};
+use crate::model::calls::{ClientCall, Sequence, TransferId};
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::time::Instant;
 use crate::placement::parts::PART;
@@ -236,7 +236,7 @@ pub struct Transfers {
     running: BTreeMap<TransferId, Running>,
     hurried: Vec<TransferId>,
     /// Numbers both wants, to serve them in order of arrival, and transfers.
-    next: u64,
+    ids: Sequence,
 }
 
 impl Transfers {
@@ -325,7 +325,7 @@ impl Transfers {
     fn begin(&mut self, missing: Missing, candidates: &[NodeId], waiter: Option<ClientCall>, now: Instant) -> bool {
         let hash = missing.hash;
         let at = if waiter.is_some() { Instant(0) } else { now };
-        let ready = (at, self.number());
+        let ready = (at, self.ids.next());
         self.ready.insert((ready.0, ready.1, hash));
         let want = Want {
             missing,
@@ -341,11 +341,6 @@ impl Transfers {
         };
         self.wants.insert(hash, want);
         true
-    }
-
-    fn number(&mut self) -> u64 {
-        self.next += 1;
-        self.next
     }
 
     /// How many payloads are wanted.
@@ -406,7 +401,7 @@ impl Transfers {
         let target = members.target(from)?;
         let (lane, size, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.missing.size, want.rate))?;
         let hashes = self.batch(hash, from, members, now);
-        let transfer = TransferId(self.number());
+        let transfer = TransferId(self.ids.next());
         let mut wants = Vec::with_capacity(hashes.len());
         for hash in &hashes {
             if let Some(want) = self.wants.get_mut(hash) {

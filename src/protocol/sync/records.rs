@@ -210,11 +210,4 @@ impl<S: Store> Records<S> {
     pub fn is_pending(&self, key: RecordKey) -> bool {
         self.pending.contains_key(&key)
     }
-
-    /// Counts everything afresh and compares the result with the summary. This passes over all keys, for the simulator.
-    pub fn verify_summary(&self) -> Result<bool, StoreError> {
-        let mut summary = Summary::new(self.hasher.sketch().clone());
-        self.items(first_key(KeyHash(0)), usize::MAX)?.into_iter().for_each(|(_, item)| summary.add(item));
-        Ok(summary == self.summary)
-    }
 }

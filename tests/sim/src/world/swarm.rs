@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::model::item::{KeyHash, first_key};
+use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::{Command, ContentHash, Input, Node, StoreError};
 use rand::{Rng, RngExt};
 
@@ -406,7 +408,10 @@ impl World {
         }
         for host in &self.hosts {
             if let Some(core) = &host.core {
-                let equal = core.records().verify_summary() == Ok(true);
+                let mut counted = Summary::new(core.records().summary().sketch().hasher().clone());
+                let items = core.records().items(first_key(KeyHash(0)), usize::MAX);
+                items.iter().flatten().for_each(|(_, item)| counted.add(*item));
+                let equal = items.is_ok() && counted == *core.records().summary();
                 self.checker.require(equal, || format!("the summary of n{} is not that of its records", host.number));
             }
         }
