@@ -16,15 +16,6 @@
 //! 4. **Uniform agreement.** A message that any node has delivered is on the disks of a quorum, so it is not lost. A
 //!    node that lacks it notices at its next gossip exchange ([`Causal::on_history`]).
 //! 5. **Causal order.** A message is delivered after everything in its frontier.
-//! 6. After startup, a node sends no message of its own until a quorum has confirmed which ids the node has already
-//!    used (the startup fence). Otherwise a node that was restored from a backup could reuse an id.
-//! 7. A node acknowledges a message only when the message is on disk. An acknowledgement counts only for the epoch in
-//!    which it was sent, so in a new epoch the node acknowledges its pending messages again.
-//! 8. A node accepts a message only after it has accepted all dependencies of that message. So every pending message
-//!    can be delivered, and a peer cannot fill the node's buffer with messages whose dependencies never arrive.
-//! 9. Pending messages from other nodes are limited in number (half of `MAX_PENDING`) and size (`MAX_PENDING_BYTES`). A
-//!    message whose dependencies are all delivered is accepted even beyond these limits. Otherwise, nodes whose buffers
-//!    are full of different messages could deadlock, because no message would reach a quorum.
 //!
 //! A learner (a node without a vote) does not count towards a quorum. It delivers a message when it knows that a quorum
 //! has the message, or when another node reports having delivered it. Each node forwards such a report once, as it does
@@ -211,6 +202,9 @@ impl Causal {
     }
 
     /// Stops sending this node's own messages, until [`Self::speak`].
+    ///
+    /// After startup, a node sends no message of its own until a quorum has confirmed which ids the node has already
+    /// used (the startup fence). Otherwise a node that was restored from a backup could reuse an id.
     pub fn fall_silent(&mut self) {
         self.silent = true;
     }
@@ -318,6 +312,10 @@ impl Causal {
     }
 
     /// Whether there is room for a message of another node.
+    ///
+    /// Pending messages from other nodes are limited in number (half of `MAX_PENDING`) and size (`MAX_PENDING_BYTES`).
+    /// A message whose dependencies are all delivered is accepted even beyond these limits. Otherwise, nodes whose
+    /// buffers are full of different messages could deadlock, because no message would reach a quorum.
     fn has_room(&self, message: &Message) -> bool {
         let MessageId { origin, sequence, .. } = message.id;
         let last = self.delivered.get(&origin);
@@ -361,6 +359,8 @@ impl Causal {
         }
     }
 
+    /// A node acknowledges a message only when the message is on disk. An acknowledgement counts only for the epoch in
+    /// which it was sent, so in a new epoch the node acknowledges its pending messages again.
     fn on_stored(&mut self, id: MessageId, out: &mut Vec<CausalEffect>) {
         let own = id.origin == self.me;
         if own {
@@ -440,6 +440,9 @@ impl Causal {
     }
 
     /// Takes a message of another node if everything that comes before it is here. Otherwise the message has to wait.
+    ///
+    /// A node accepts a message only after it has accepted all dependencies of that message. So every pending message
+    /// can be delivered, and a peer cannot fill the node's buffer with messages whose dependencies never arrive.
     fn take(&mut self, now: Instant, (message, from, epoch): early::Told, out: &mut Vec<CausalEffect>) {
         let slot = Before::Slot(message.frontier.slot);
         if let Some(lacks) = self.lacks(&message).or(Some(slot).filter(|slot| !self.is_here(*slot))) {

@@ -20,16 +20,7 @@
 //!    its vote is on disk. A coordinator writes its ballot to disk before it sends Start, so no ballot is used twice.
 //! 3. In Confirm, voters report the batches that they have already accepted. For each slot, the coordinator proposes
 //!    the reported batch with the highest ballot, or its own batch if no batch was reported.
-//! 4. A voter's answers depend only on ballot numbers, never on its other activities, such as catching up.
-//! 5. A message has one position in the order. If a later batch repeats it, every node skips the duplicate
-//!    ([`advance_if_next`]).
-//! 6. A new coordinator proposes nothing until it has caught up: it must have every decided slot known to the voters
-//!    that confirmed its ballot.
-//! 7. A Commit is piggybacked on the next Update, or sent alone if no Update follows within [`COMMIT_DELAY`].
-//! 8. A voter takes over as coordinator when [`TAKEOVER_SLOTS`] consecutive slots contain only messages from its own
-//!    clients. This saves forwarding each message to another node.
-//! 9. A slot with an accepted batch is eventually decided, even if the coordinator fails and no other message is
-//!    waiting: a voter that hears nothing more about the batch starts a new ballot.
+//! 4. Each message is ordered only once, and a slot with an accepted batch is eventually decided.
 //!
 //! A coordinator may propose a message only after it has delivered the message's causal dependencies. The caller
 //! supplies that check ([`Ready`]).
@@ -75,8 +66,8 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(16);
 /// How long a Commit waits for an Update to go along with: longer than one client takes from one message to the next.
 pub const COMMIT_DELAY: Duration = Duration::from_millis(5);
-/// A voter whose messages are the only ones in this many slots in a row becomes the coordinator, so that it does not
-/// have to hand them over any more.
+/// A voter takes over as coordinator when this many consecutive slots contain only messages from its own clients. This
+/// saves forwarding each message to another node.
 pub const TAKEOVER_SLOTS: u32 = 16;
 /// If a participant hears nothing of its transaction for this long, the transaction is over for it. A rollback takes
 /// less time to arrive.
@@ -360,6 +351,8 @@ impl Ordered {
         self.record(slot, batch, out);
     }
 
+    /// A message has one position in the order. If a later batch repeats it, every node skips the duplicate
+    /// ([`advance_if_next`]).
     fn record(&mut self, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
         debug_assert_eq!(slot, self.decided + 1, "log slots must be decided in order");
         self.decided = slot;
@@ -437,6 +430,9 @@ impl Ordered {
 
     /// Does what is due: rolls back a ballot without a majority, starts a ballot if there is no coordinator, and hands
     /// messages over.
+    ///
+    /// A slot with an accepted batch is eventually decided, even if the coordinator fails and no other message is
+    /// waiting: a voter that hears nothing more about the batch starts a new ballot.
     pub fn on_deadline(&mut self, now: Instant, rng: &mut ChaCha8Rng, out: &mut Vec<OrderedEffect>) {
         if self.coordinator.as_ref().is_some_and(|coordinator| coordinator.phase != Phase::Steady && coordinator.until <= now) {
             self.roll_back(now, out);

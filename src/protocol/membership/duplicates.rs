@@ -4,23 +4,14 @@
 //! node has seen all earlier writes under its id, so such a node would overwrite versions that it never saw. The remedy
 //! is the same as with `--restored`: keep the blobs and generate a new key.
 //!
-//! 1. A node sends its timestamps and incarnation numbers only after they are durable, and its address is fixed while
-//!    the process runs. So a crash, a change of address or a false report of its death never looks like a duplicate.
-//!    Each of the following is evidence that another node has used the key:
-//!    - A record contains a write by this node that is missing from this node's store.
-//!    - A claim (a gossiped membership entry) shows this node with a higher incarnation than it has reached.
-//!    - A claim shows this node at another address, with an incarnation from the current run.
-//!    - A peer has seen a message, ballot or vote from this node that is not on this node's disk.
-//! 2. Claims with an incarnation from before the node last started are not evidence, because the node may have
-//!    restarted at another address.
-//! 3. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most
+//! 1. A node detects a duplicate when a peer reports something that the node never did: a write, message, ballot or
+//!    vote that is not on its disk, or an incarnation number or address that it has not used.
+//! 2. A crash, a change of address or a false report of the node's death never looks like a duplicate. The node sends
+//!    timestamps and incarnation numbers only after they are durable, and its address is fixed while it runs.
+//! 3. A node accepts such reports only shortly after startup. So of two nodes with one key, the node that started last
+//!    replaces its key.
+//! 4. A new key is known only to the node that generates it. So when two nodes share a key, each replaces it at most
 //!    once.
-//! 4. A node accepts evidence only shortly after startup, until [`DETECTION_WINDOW`] after the first answer from a
-//!    peer. Later, it raises its incarnation to refute a conflicting claim. So of two nodes with one key, the node that
-//!    started last replaces its key. In an open network nothing is signed, so a malicious peer can make a node that has
-//!    just started replace its key.
-//! 5. A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
-//!    peers claim.
 
 use std::time::Duration;
 
@@ -50,6 +41,9 @@ impl Uniqueness {
     }
 
     /// The key replaced another one: this node keeps it, whatever others say.
+    ///
+    /// A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
+    /// peers claim.
     pub fn be_sure(&mut self) {
         self.doubts_until = Some(Instant::default());
     }
@@ -60,11 +54,22 @@ impl Uniqueness {
     }
 
     /// Whether this node believes what others say of its past.
+    ///
+    /// A node accepts evidence only shortly after startup, until [`DETECTION_WINDOW`] after the first answer from a
+    /// peer. Later, it raises its incarnation to refute a conflicting claim. So of two nodes with one key, the node
+    /// that started last replaces its key. In an open network nothing is signed, so a malicious peer can make a node
+    /// that has just started replace its key.
     pub fn doubts(&self, now: Instant) -> bool {
         self.doubts_until.is_none_or(|until| now < until)
     }
 
     /// The conflict that `claims` show against `me`, if any. Each claim must be valid.
+    ///
+    /// Claims with an incarnation from before the node last started are not evidence, because the node may have
+    /// restarted at another address.
+    ///
+    /// A claim (a gossiped membership entry) is evidence of a duplicate key if it shows this node with a higher
+    /// incarnation than it has reached, or at another address with an incarnation from the current run.
     pub fn of_claims(&self, me: &Member, claims: &[Member], now: Instant) -> Option<Conflict> {
         let own = claims.iter().filter(|claim| claim.id == me.id && self.doubts(now));
         own.into_iter().find_map(|claim| {

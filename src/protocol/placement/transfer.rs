@@ -5,32 +5,11 @@
 //! download (request coalescing, or single flight). A **holder** is a peer that has the payload. A **transfer** fetches
 //! from one holder. A **repair** is a download that restores or moves a replica in the background.
 //!
-//! 1. A payload of less than [`PARALLEL_FROM`] bytes is fetched from one holder at a time. A larger payload is fetched
-//!    from up to [`MAX_HOLDERS`] holders in parallel, and the runtime divides the bytes between them
-//!    ([`crate::placement::parts`]). The want ends as soon as any transfer reports that the payload is complete. If one
-//!    holder fails, the transfers from the other holders continue.
-//! 2. Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of payloads, so that many
-//!    payloads can be fetched in one round trip. Each class of transfers ([`Lane`]) has its own limits, so long
-//!    transfers do not delay short ones. If all holders of a payload are at their limit, the want waits for a transfer
-//!    to end. A parallel download adds one holder every [`RAMP_UP_INTERVAL`], but only after all other wants that are
-//!    due have been served.
-//! 3. A want ends when its payload has arrived, or when no record references the payload any more. Until then the want
-//!    is retried with backoff. The backoff ends early when a holder that was down returns. The queue in memory holds
-//!    [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it
-//!    [runs low](Transfers::is_short). A full queue evicts a want that is in backoff, so unavailable payloads do not
-//!    block available ones.
-//! 4. Payloads of up to `SMALL` bytes are batched into one call. Once all likely holders of a small payload have been
-//!    tried, it may be added to a batch for any other peer.
-//! 5. A payload for which a client waits goes to the front of the queue. If its known holders are busy, random other
-//!    peers are tried.
-//! 6. If two records give different sizes for the same payload hash, one record is false. Each size is tried in turn.
-//! 7. A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate. At most
-//!    [`MAX_THROTTLED`] throttled transfers run at once, each from a different peer. One payload cannot use all of
-//!    them. The throttle is lifted when the payload is also requested for another reason, such as a client's read or
-//!    the replication of a new upload.
-//! 8. A repair does not start before its scheduled time. Repairs are queued only while the queue is less than three
-//!    quarters full (`MAX_WANTS_FOR_REPAIR`). The last quarter is left for reads and new uploads, so they rarely evict
-//!    a repair.
+//! 1. A small payload is fetched from one holder at a time, and a large payload from several holders in parallel.
+//! 2. Flow control limits the bytes in flight, per peer and in total.
+//! 3. A want is retried with backoff until its payload arrives or is no longer needed. The queue in memory is bounded,
+//!    and is refilled from the store.
+//! 4. Downloads for waiting clients go first. Repairs of large payloads are rate-limited.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;
@@ -173,6 +152,8 @@ pub enum Choice {
 impl Want {
     /// Another record names the payload. If it claims another size, the claim is kept; what a reader asks for is tried
     /// first.
+    ///
+    /// If two records give different sizes for the same payload hash, one record is false. Each size is tried in turn.
     fn claim(&mut self, claim: Missing, first: bool) {
         if claim.size == self.missing.size {
             return;
@@ -244,6 +225,15 @@ impl Transfers {
     /// it.
     ///
     /// Returns false if there was no room for the want or for its waiter.
+    ///
+    /// A want ends when its payload has arrived, or when no record references the payload any more. Until then the want
+    /// is retried with backoff. The backoff ends early when a holder that was down returns. The queue in memory holds
+    /// [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it [runs
+    /// low](Transfers::is_short). A full queue evicts a want that is in backoff, so unavailable payloads do not block
+    /// available ones.
+    ///
+    /// A payload for which a client waits goes to the front of the queue. If its known holders are busy, random other
+    /// peers are tried.
     pub fn want(&mut self, missing: Missing, candidates: &[NodeId], waiter: Option<ClientCall>, now: Instant) -> bool {
         let hash = missing.hash;
         let Some(want) = self.wants.get_mut(&hash) else {
@@ -289,6 +279,15 @@ impl Transfers {
 
     /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if it is wanted
     /// already, or if there is no room.
+    ///
+    /// A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate. At most
+    /// [`MAX_THROTTLED`] throttled transfers run at once, each from a different peer. One payload cannot use all of
+    /// them. The throttle is lifted when the payload is also requested for another reason, such as a client's read or
+    /// the replication of a new upload.
+    ///
+    /// A repair does not start before its scheduled time. Repairs are queued only while the queue is less than three
+    /// quarters full (`MAX_WANTS_FOR_REPAIR`). The last quarter is left for reads and new uploads, so they rarely evict
+    /// a repair.
     pub(crate) fn want_as_repair(&mut self, missing: Missing, candidates: &[NodeId], rate: NonZeroU64, at: Instant) -> bool {
         let hash = missing.hash;
         let taken = self.count() < MAX_WANTS_FOR_REPAIR && !self.wants(hash) && self.want(missing, candidates, None, at);
@@ -390,6 +389,11 @@ impl Transfers {
         }
     }
 
+    /// Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of payloads, so that
+    /// many payloads can be fetched in one round trip. Each class of transfers ([`Lane`]) has its own limits, so long
+    /// transfers do not delay short ones. If all holders of a payload are at their limit, the want waits for a transfer
+    /// to end. A parallel download adds one holder every [`RAMP_UP_INTERVAL`], but only after all other wants that are
+    /// due have been served.
     fn is_free(&self, account: NodeId, lane: Lane) -> bool {
         let in_lane = || self.running.values().filter(|running| running.lane == lane);
         let from_peer = in_lane().filter(|running| running.account == account).map(|running| running.in_flight).sum();
@@ -397,6 +401,11 @@ impl Transfers {
     }
 
     /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches others with it.
+    ///
+    /// A payload of less than [`PARALLEL_FROM`] bytes is fetched from one holder at a time. A larger payload is fetched
+    /// from up to [`MAX_HOLDERS`] holders in parallel, and the runtime divides the bytes between them
+    /// ([`crate::placement::parts`]). The want ends as soon as any transfer reports that the payload is complete. If
+    /// one holder fails, the transfers from the other holders continue.
     pub fn start(&mut self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Option<Fetch> {
         let target = members.target(from)?;
         let (lane, size, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.missing.size, want.rate))?;
@@ -437,6 +446,9 @@ impl Transfers {
     }
 
     /// The hash itself and, if its payload is small, other small ones that are due and that `from` may be asked for.
+    ///
+    /// Payloads of up to `SMALL` bytes are batched into one call. Once all likely holders of a small payload have been
+    /// tried, it may be added to a batch for any other peer.
     fn batch(&self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Vec<ContentHash> {
         let mut batch = vec![hash];
         let size = |hash: &ContentHash| self.wants.get(hash).map_or(u64::MAX, |want| want.missing.size);

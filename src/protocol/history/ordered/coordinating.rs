@@ -111,6 +111,8 @@ impl Ordered {
     }
 
     /// Sends the Commit of the last slot, unless an Update has already carried it.
+    ///
+    /// A Commit is piggybacked on the next Update, or sent alone if no Update follows within `COMMIT_DELAY`.
     pub(super) fn tell_commit(&mut self, out: &mut Vec<OrderedEffect>) {
         let Some(coordinator) = &mut self.coordinator else { return };
         let Some((slot, _)) = coordinator.untold.take() else { return };
@@ -159,6 +161,9 @@ impl Ordered {
 
     /// Proposes a batch for the next slot, if there is anything to propose. Call this whenever this node took a message
     /// or delivered something.
+    ///
+    /// A new coordinator proposes nothing until it has caught up: it must have every decided slot known to the voters
+    /// that confirmed its ballot.
     pub fn proceed(&mut self, now: Instant, ready: Ready<'_>, out: &mut Vec<OrderedEffect>) {
         let slot = self.decided + 1;
         let Some(coordinator) = &mut self.coordinator else { return };

@@ -14,6 +14,8 @@ use crate::planted::{Bug, is_planted};
 
 impl Ordered {
     /// Handles a coordinator's step.
+    ///
+    /// A voter's answers depend only on ballot numbers, never on its other activities, such as catching up.
     pub fn on_step(&mut self, now: Instant, from: NodeId, call: PeerCall, step: Step, out: &mut Vec<OrderedEffect>) {
         let (Step::Start { ballot, .. } | Step::Update { ballot, .. } | Step::Commit { ballot, .. } | Step::Rollback { ballot }) = step;
         if ballot.node != from {
