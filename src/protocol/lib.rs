@@ -2,8 +2,8 @@
 //!
 //! A [`Node`] is one member of the network, without sockets, files, clock or threads. Every event enters through
 //! [`Node::handle`] as an [`Input`], and every action that the node wants performed comes out as an [`Output`]. The
-//! runtime (that of the `gossip-cdn` binary, or the simulator in its place) performs the outputs and reports the
-//! results. The same seed and the same inputs produce the same outputs, byte for byte.
+//! runtime (the `gossip-cdn` binary or the simulator) performs the outputs and reports the results. The same seed and
+//! the same inputs produce the same outputs, byte for byte.
 //!
 //! ```text
 //!             Input                                     Output

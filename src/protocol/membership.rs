@@ -639,8 +639,8 @@ impl Membership {
         for (id, Peer { member, hash, address_taken, suspicion, .. }) in &self.peers {
             let (state, id) = (member.state, *id);
             fingerprint = fingerprint.wrapping_add(*hash);
-            assert_eq!(self.deaths.contains(id), state == MemberState::Suspect, "all suspects, and no others, have a timeout");
-            assert_eq!(suspicion.is_some(), state == MemberState::Suspect, "all suspects, and no others, have a suspicion");
+            assert_eq!(self.deaths.contains(id), state == MemberState::Suspect, "a member has a timeout iff it is suspect");
+            assert_eq!(suspicion.is_some(), state == MemberState::Suspect, "suspicion state must exist for exactly the suspect members");
             assert!(!self.calls.contains(id) || state == MemberState::Suspect, "only suspect members may have a call scheduled");
             assert_eq!(self.live.contains(id), state.is_live(), "the live list must contain exactly the live members");
             let tried = matches!(state, MemberState::Dead | MemberState::Left) && !address_taken;

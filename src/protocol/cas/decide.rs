@@ -1,7 +1,7 @@
 //! Decides whether a conditional write succeeds, when its message is delivered from the replicated log (the history).
 //!
-//! 1. The decision, the new version and the fact that the message was delivered are written to disk in one atomic
-//!    commit. So no message is decided twice, even after a crash.
+//! 1. The decision, the new version and the message's delivery are written to disk in one atomic commit. So no message
+//!    is decided twice, even after a crash.
 //! 2. Only the log determines a decision. However, the new version may arrive by gossip before its message is delivered
 //!    here. This node cannot verify such a version yet, so it accepts it only from a trusted node (see
 //!    `membership/trust.rs`).

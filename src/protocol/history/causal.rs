@@ -639,11 +639,11 @@ impl Causal {
     /// Asserts what must hold at all times.
     pub fn check(&self) {
         assert!(self.pending.len() <= MAX_PENDING + MAX_NAMES + MAX_ORIGINS, "the number of pending messages must stay within its limit");
-        assert!(self.bytes == 0 || self.pending().any(|message| message.id.origin != self.me), "only peers' messages count");
+        assert!(self.bytes == 0 || self.pending().any(|message| message.id.origin != self.me), "only peers' bytes may count");
         assert!(self.delivered.len() <= MAX_ORIGINS, "the number of message origins must not exceed MAX_ORIGINS");
         assert!(self.pending.keys().all(|id| !self.is_delivered(*id)), "a delivered message must not be pending");
         assert!(self.delivered.get(&self.me).is_none_or(|last| *last <= self.sent), "an unsent message must not be delivered");
-        assert!(self.newest.len() <= self.delivered.len() + self.pending.len() + 1, "the frontier has one entry per origin");
+        assert!(self.newest.len() <= self.delivered.len() + self.pending.len() + 1, "the frontier must have at most one entry per origin");
     }
 }
 

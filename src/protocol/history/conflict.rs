@@ -12,7 +12,7 @@ pub enum Conflict {
     #[error("this node's store lacks writes that it made earlier and that other nodes have (up to timestamp {0})")]
     UnknownStamp(Stamp),
     /// A peer knows of a later run than this one.
-    #[error("other nodes have seen a later run of this node (incarnation {0}) than its own store records")]
+    #[error("other nodes have seen this node with incarnation number {0}, which is higher than the number in its store")]
     UnknownIncarnation(u64),
     /// Another node has the key, in this run or a later one.
     #[error("the node at {0} uses the same key as this node")]

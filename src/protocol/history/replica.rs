@@ -24,8 +24,8 @@
 //! 5. An action that depends on a change to the durable state waits until that change is on disk. Disk writes are
 //!    reported as complete in the order in which they were requested.
 //! 6. A client may learn the position of its ordered message before the delivery is durable, provided that the
-//!    message's Paxos batch is on this node's disk. After a crash, the node's new causal messages wait for that batch's
-//!    log position to be delivered. So they cannot overtake the client's message.
+//!    message's Paxos batch is on this node's disk. After a crash, the node delivers that batch again before any of its
+//!    own new causal messages, so they cannot overtake the client's message.
 
 mod catching_up;
 mod fence;

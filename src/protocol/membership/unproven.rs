@@ -5,8 +5,8 @@
 //! the expected member answers at it, or when a trusted member signs it as its own address.
 //!
 //! 1. An unverified address may receive a burst of [`MAX_BURST`] calls, and then one call per [`CALL_INTERVAL`]. The
-//!    limit applies to the address, whichever peer asks for the call and whichever node id it gives. Calls never stop
-//!    completely, so a node that starts late or returns is still found soon.
+//!    limit applies to the address, regardless of which peer requests the call or which node id it names. Calls never
+//!    stop completely, so a node that starts late or returns is still found soon.
 //! 2. At most [`MAX_ADDRESSES`] different unverified addresses are called per `WINDOW` (one minute). At the end of each
 //!    `WINDOW`, the counts of both limits are reset.
 

@@ -5,8 +5,8 @@
 //! replaces their copies.
 //!
 //! 1. The node that creates the message history (the consensus log) also chooses the initial settings of a new network.
-//! 2. Only nodes of the founder (the owner who created the network) change the settings. A node accepts settings only
-//!    from nodes of the founder or of its own owner.
+//! 2. Every node has an owner, and the founder is the owner who created the network. Only the founder's nodes change
+//!    the settings. A node accepts settings only from nodes of the founder or of its own owner.
 //! 3. A node accepts an offer only from a peer that belongs to the founder, to this node's owner, or to the owner of
 //!    the offering node. A node never lets a peer overwrite its own offer.
 //! 4. A node pushes its own changes to `PUSH_FAN_OUT` random peers immediately. Anti-entropy repairs any other

@@ -25,9 +25,9 @@
 //! 3. A sketch only decides which records are exchanged. Records are merged, never replaced, so a wrong decoding costs
 //!    only a retry.
 //! 4. The last step, a plain list of digests, needs no decoding. So two nodes that stay connected converge.
-//! 5. A nearly finished reconciliation that has stalled for `PREEMPT_AFTER` may be replaced by one with another peer.
-//!    Otherwise one lost message would delay its last records until the call times out. A late answer from the first
-//!    peer is still merged.
+//! 5. If a reconciliation stalls for `PREEMPT_AFTER` near its end, the node may start over with another peer. Otherwise
+//!    one lost message would delay the last records until the call times out. A late answer from the first peer is
+//!    still merged.
 
 mod finding;
 mod serving;

@@ -220,7 +220,7 @@ impl RumorQueues {
     pub fn check(&self) {
         assert!(self.news.members.len() <= MAX_QUEUED && self.news.suspicions.len() <= MAX_QUEUED, "the gossip queue is bounded");
         for (peer, queue) in &self.queues {
-            assert_eq!(self.ready.contains(peer), !queue.calling && !queue.is_empty(), "ready peers are the idle ones with rumors");
+            assert_eq!(self.ready.contains(peer), !queue.calling && !queue.is_empty(), "a peer is ready iff it is idle and has rumors");
         }
         for queue in self.queues.values() {
             // A batch that was put back may exceed the bound by itself.

@@ -1,4 +1,4 @@
-//! Quarantines corrupt copies of payloads (bit rot) until the next commit removes them.
+//! Quarantines payload copies that were reported as corrupt (bit rot), until the next commit removes them.
 //!
 //! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as missing.
 //! 2. Before the store's writer removes the copy, it checks that the reported copy is still the stored copy

@@ -1,5 +1,4 @@
-//! Retransmits the messages of the causal broadcast to voters that have not acknowledged them, until they are
-//! delivered.
+//! Retransmits each undelivered causal message to the voters that have not acknowledged it.
 
 use super::{Causal, CausalEffect, LOOKING, MAX_TOLD, PendingMessage, TOLD_BUDGET, Tell, Whom};
 use crate::history::message::{Message, MessageId};

@@ -4,7 +4,7 @@
 //! 1. Until the switch is on disk, the node neither sends nor accepts anything in the new history, and its copy of the
 //!    old history does not change.
 //! 2. Without an operator's command, a node leaves a history in only two cases:
-//!    - The history appears to be empty. The node must have created the history or asked a quorum.
+//!    - The history appears to be empty, and the node either created it or has checked with a quorum.
 //!    - Most of the initial voters have left the history, and this node has accepted and delivered nothing in it.
 //! 3. A node never rejoins a history that it has left. Joining restarts its sequence numbers at 1, so rejoining would
 //!    reuse message ids.
