@@ -344,7 +344,7 @@ pub struct BootstrapConfig {
     /// Format of the log on standard error
     #[arg(long, value_name = "FORMAT", default_value = "pretty")]
     pub log_format: LogFormat,
-    /// Log filter, such as info, or info,gossip_cdn_bootstrap=debug
+    /// Log filter, such as "info" or "info,gossip_cdn_bootstrap=debug"
     #[arg(long, value_name = "FILTER", default_value = DEFAULT_FILTER)]
     pub log: String,
 }

@@ -14,7 +14,8 @@
 //! | [`ordered`] | Multi-Paxos, with leader election |
 //! | [`replica`] | combines both channels with delivery, catch-up and reconfiguration |
 //!
-//! Each state machine can run on its own. There is no log compaction or truncation: every node keeps the whole log.
+//! Each state machine can run on its own. There is no log compaction, truncation or retention limit: every node keeps
+//! the whole log.
 //!
 //! [`message`] and [`epoch`] define the shared types, [`disk`] what a node stores, and [`rpc`] the calls between nodes.
 //! [`chain`] hashes the decided slots.

@@ -181,7 +181,7 @@ pub struct NodeArgs {
     /// Format of the log on standard error [default: pretty]
     #[arg(long, value_name = "FORMAT", env = "GOSSIP_CDN_LOG_FORMAT")]
     pub(super) log_format: Option<LogFormat>,
-    /// Log filter, such as warn, or info,gossip_cdn=debug [default: info]
+    /// Log filter, such as "warn" or "info,gossip_cdn=debug" [default: info]
     #[arg(long, value_name = "FILTER", env = "GOSSIP_CDN_LOG")]
     pub(super) log: Option<String>,
 }

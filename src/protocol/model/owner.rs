@@ -7,7 +7,7 @@
 //! ```text
 //! 67e55044-10b1-826f-9247-bb6800000000
 //!               |    |        ^^^^^^^^ the owner, 32 bits
-//!               |    the variant, then one bit that is 0 in a random GUID and 1 in that of an object
+//!               |    the variant, then one bit that is 0 for a random GUID, and 1 for the GUID of an object in a bucket
 //!               the version
 //! ```
 //!

@@ -1,8 +1,8 @@
 //! Maintains the secondary indexes that are used to list and search blobs.
 //!
 //! 1. A blob that is not deleted is indexed by time, by name and by GUID, according to its current version. A deleted
-//!    blob is in the index of tombstones. An object in a bucket is in the index of objects instead of the first three
-//!    indexes, so buckets do not flood the lists of blobs.
+//!    blob is in the index of tombstones. An object in a bucket is in the index of objects instead of the time, name
+//!    and GUID indexes, so buckets do not flood the lists of blobs.
 //! 2. A blob with concurrent versions is also in the index of conflicts, even if the version that won is a delete.
 //! 3. The index of names has each name with case and accents [folded]. For word search, it also has each suffix of the
 //!    name that starts at a later word, prefixed with [`WORDS`]. For example, `My Café.jpg` is indexed as
