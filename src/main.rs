@@ -11,7 +11,7 @@ use gossip_cdn_cli::{ClientCommand, USAGE};
 use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig};
 use gossip_cdn_daemon::{self as daemon, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
-use gossip_cdn_service::auth::{ACCESS_KEY, NO_SECRET};
+use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
 
 /// jemalloc returns the memory of closed connections to the system within seconds; the C library's allocator keeps it.
 #[cfg(feature = "jemalloc")]
@@ -139,8 +139,8 @@ fn demo(config: DemoConfig) -> i32 {
         }
         if let Some(node) = demo.nodes.first() {
             text.push_str(&format!(
-                "\nEvery node is an S3 endpoint too. Try:\n  export AWS_ENDPOINT_URL=http://{} AWS_ACCESS_KEY_ID={ACCESS_KEY} \
-                 AWS_SECRET_ACCESS_KEY={NO_SECRET} AWS_REGION=gossip\n  aws s3 cp README.md s3://demo/\n",
+                "\nEvery node is an S3 endpoint too. Try:\n  export AWS_ENDPOINT_URL=http://{} AWS_ACCESS_KEY_ID={DEMO_KEY} \
+                 AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  aws s3 cp README.md s3://demo/\n",
                 node.address
             ));
         }

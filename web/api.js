@@ -1,19 +1,46 @@
-// The client for the node's HTTP API: requests, uploads and token handling.
+// The client for the node's HTTP API: requests, uploads, and the access key that they carry.
+//
+// The key is sent only in the Authorization header. A browser would also send a cookie with requests that other sites start.
 
-import { escaped, isOfKey } from './format.js';
+import { escaped } from './format.js';
 import { general } from './texts.js';
 
-/** Which links open a blob in a closed network: 'links' for all, 'private' for shared ones. Undefined in an open network. */
-export const audience = document.querySelector('[data-audience]')?.dataset.audience;
+/** Whether the node requires an access key. */
+export const isLocked = document.querySelector('[data-locked]') !== null;
 
-/** Whether the plain link of a blob may need a token. */
-export const isGuarded = (id) => audience === 'private' || (audience !== undefined && isOfKey(id));
+/** The options that a `curl` command needs for a request with a key. */
+export const credentials = isLocked ? '-u "$GOSSIP_CDN_KEY" ' : '';
 
-let token = sessionStorage.getItem('token') ?? '';
-let askForToken = async () => null;
+/** The name of the key in the tab's storage, or in the browser's if the user stays signed in. */
+const STORED = 'access-key';
+const storedKey = () => (isLocked ? sessionStorage.getItem(STORED) ?? localStorage.getItem(STORED) : null);
 
-/** How the page asks for a token. `ask` hears why the one before was refused, if there was one. */
-export const onToken = (ask) => { askForToken = ask; };
+/** The current key as `ID:SECRET`, or null. */
+let key = storedKey();
+let changed = () => {};
+
+export const hasKey = () => key !== null;
+
+/** Calls `listener` after a sign-out, or when another tab changes the key. If the node refused the key, it gets the reason. */
+export const onKeyChange = (listener) => { changed = listener; };
+
+addEventListener('storage', () => { if (key !== storedKey()) { key = storedKey(); changed(); } });
+
+/** Checks a key and uses it from now on. Resolves to the answer of `/-/whoami`. */
+export async function signIn(given, remember) {
+  const caller = await (await send('/-/whoami', {}, given)).json();
+  (remember ? localStorage : sessionStorage).setItem(STORED, given);
+  key = given;
+  return caller;
+}
+
+function forgetKey(reason) {
+  for (const storage of [sessionStorage, localStorage]) if (storage.getItem(STORED) === key) storage.removeItem(STORED);
+  key = null;
+  changed(reason);
+}
+
+export const signOut = () => forgetKey();
 
 /** A request that was refused, with what the node said about it. */
 export class Refused extends Error {
@@ -27,95 +54,71 @@ export class Refused extends Error {
 /** The node did not answer. */
 export class Unreachable extends Error {}
 
-function refusal(status, text) {
-  try {
-    return new Refused(status, JSON.parse(text));
-  } catch {
-    return new Refused(status, {});
-  }
+/** The error for a response. If the response says that the current key is not valid, this also signs out. */
+function refusal(status, text, sent) {
+  let problem = {};
+  try { problem = JSON.parse(text); } catch { /* A proxy may answer with HTML. */ }
+  const refused = new Refused(status, problem);
+  if (key !== null && sent === key && (status === 401 || refused.kind.endsWith(':plain-key'))) forgetKey(refused.message);
+  return refused;
 }
 
-const headers = (more) => (token ? { ...more, authorization: `Bearer ${token}` } : { ...more });
+// Unlike a bearer token, HTTP Basic can carry a secret that is not ASCII.
+const headers = (more, sent) => (sent ? { ...more, authorization: `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(sent)))}` } : { ...more });
 
-let asking = null;
-let declined = false;
-
-/** Asks for a token, once for all that need one at the same time. Resolves to whether one was given. */
-const newToken = (why) => (asking ??= (async () => {
-  const given = await askForToken(token && why);
-  declined = !given;
-  if (!given) return false;
-  token = given.trim();
-  sessionStorage.setItem('token', token);
-  return true;
-})().finally(() => { asking = null; }));
-
-/** Sends a request and gives the answer, whatever its headers; throws what stands above. */
-export async function ask(path, options = {}) {
-  const sent = token;
+async function send(path, options, sent) {
   let answer;
   try {
-    answer = await fetch(path, { ...options, headers: headers(options.headers), cache: 'no-store' });
+    answer = await fetch(path, { ...options, headers: headers(options.headers, sent), cache: 'no-store' });
   } catch (error) {
     if (error.name === 'AbortError') throw error;
     throw new Unreachable(error.message);
   }
   if (answer.ok) return answer;
-  const refused = refusal(answer.status, await answer.text());
-  const wantsToken = answer.status === 401 || refused.kind.endsWith(':right');
-  // A page that shows what happens asks again and again, so people are asked for a token only until they decline.
-  if (wantsToken && (token !== sent || ((options.method || !declined) && await newToken(refused.message)))) return ask(path, options);
-  throw refused;
+  throw refusal(answer.status, await answer.text(), sent);
 }
+
+/** Sends a request and resolves to the response. Throws `Refused` or `Unreachable`. */
+export const ask = (path, options = {}) => send(path, options, key);
 
 export const read = async (path, options) => (await ask(path, options)).json();
 
 /** Throws if this node has other bytes for a blob than the page shows. A conditional write would need a majority. */
-const unchanged = (blob) => ask(`/blobs/${blob.id}`, { method: 'HEAD', headers: { 'if-match': blob.etag } }).catch((error) => {
-  throw [404, 410, 412].includes(error.status) ? new Refused(error.status, { detail: general.changed }) : error;
-});
+async function unchanged(blob) {
+  // A HEAD request would not do, because its response has no body that could say why a key was refused.
+  const { versions: [current] } = await read(`/blobs/${blob.id}/versions`);
+  if (current.etag !== blob.etag) throw new Refused(current.deleted ? 410 : 412, { detail: general.changed });
+}
 
 /** Deletes a blob, unless it has changed. */
 export const erase = (blob) => unchanged(blob).then(() => ask(`/blobs/${blob.id}`, { method: 'DELETE' }));
 
-/** Whether this page may write, as far as the node says. */
-const mayWrite = async () => (await read('/status')).may_write;
-
-/** What a `curl` that writes has to show: nothing, or the token. */
-export const credentials = async () => (token || !(await mayWrite()) ? '-H "Authorization: Bearer $TOKEN" ' : '');
-
-/** Asks for the token that is missing, before anything large is sent in vain. */
-async function admitted() {
-  while (!(await mayWrite())) if (!(await newToken(general.mayNotWrite))) throw new Refused(401, { detail: general.noToken });
-}
-
 /** Uploads a file as a new blob, or in place of `old`, which keeps its name. `progress` hears how many bytes went; the result has `done`, a promise, and `cancel`. */
 export function upload(file, progress, old) {
   const request = new XMLHttpRequest();
+  const sent = key;
   let cancelled = false;
   const once = () => new Promise((resolve, reject) => {
     const name = file.name ? `?name=${encodeURIComponent(file.name)}` : '';
     if (old) request.open('PUT', old.bucket ? `/-/buckets/${old.bucket}/${escaped(old.key)}` : `/blobs/${old.id}`);
     else request.open('POST', `/blobs${name}`);
-    for (const [header, value] of Object.entries(headers({ accept: 'application/json' }))) request.setRequestHeader(header, value);
+    for (const [header, value] of Object.entries(headers({ accept: 'application/json' }, sent))) request.setRequestHeader(header, value);
     request.upload.onprogress = (event) => progress(event.loaded);
     request.onerror = () => reject(new Unreachable('no answer'));
     request.onabort = () => reject(new DOMException('cancelled', 'AbortError'));
     request.onload = () => {
       if (request.status >= 200 && request.status < 300) resolve(JSON.parse(request.responseText));
-      else reject(refusal(request.status, request.responseText));
+      else reject(refusal(request.status, request.responseText, sent));
     };
     // A browser would add a type of its own; for source code and tables that is often a wrong one, and the node knows better.
     request.send(file.slice());
   });
   const attempt = async () => {
-    await admitted();
+    // Both requests also check the key, so that a large file is not sent in vain.
     if (old) await unchanged(old);
+    else if (isLocked) await ask('/-/whoami');
     if (cancelled) throw new DOMException('cancelled', 'AbortError');
-    return once().catch(async (error) => {
-      if (error.kind?.endsWith(':token-spent') && await newToken(error.message)) return attempt();
-      throw error;
-    });
+    return once();
   };
   return { done: attempt(), cancel: () => { cancelled = true; request.abort(); } };
 }

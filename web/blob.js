@@ -1,6 +1,6 @@
 // The detail view of a blob: its metadata, a preview, and the nodes that store it.
 
-import { credentials, erase, isGuarded, read } from './api.js';
+import { credentials, erase, read } from './api.js';
 import { folderLink } from './buckets.js';
 import { code as picture } from './code.js';
 import { confirmed, copyButton, h, show, toast } from './dom.js';
@@ -9,7 +9,8 @@ import { calmly, follow } from './live.js';
 import { mark } from './marks.js';
 import { notice, problem, why } from './notices.js';
 import { preview } from './preview.js';
-import { shareButton } from './share.js';
+import { isPrivate, may } from './rights.js';
+import { openButtons, shareButton } from './share.js';
 import { holders, spreadMeter } from './spread.js';
 import { blob as texts, blobs, general, spread } from './texts.js';
 import { section as uploads, take } from './uploads.js';
@@ -26,28 +27,33 @@ export function blobView(place, id) {
     try {
       const found = await read(`/blobs/${id}/versions`);
       const winner = found.versions[0];
-      const state = found.versions.map((each) => each.version).join();
+      const state = [found.public, ...found.versions.map((each) => each.version)].join();
       if (state === version) return;
       version = state;
       following?.stop();
       following = null;
       if (winner.deleted) { if (!deleting) show(body, h('h1', { tabIndex: -1 }, brief(id)), notice(texts.deleted, texts.deletedHint)); return; }
-      draw({ ...winner, id, url: found.url }, found, await credentials());
+      draw({ ...winner, id, url: found.url, public: found.public }, found);
     } catch (error) {
       if (version !== null) return;
       show(body, error.status === 404 ? notice(texts.unknown, texts.unknownHint) : problem(error, load));
     }
   }
 
-  function draw(blob, found, shown) {
+  function draw(blob, found) {
     const name = called(blob);
     // The link of another owner's object has no key. Under that key, this node would write into its own owner's bucket.
     const hasKey = !new URL(blob.url).pathname.startsWith('/blobs/');
     if (hasKey) Object.assign(back, { href: folderLink(blob.bucket, blob.key.replace(/[^/]*$/, '')), textContent: `← ${texts.folder}` });
     const meter = spreadMeter();
     const where = h('ul', { className: 'holders' });
-    const members = read('/members').then((answer) => answer.members, () => []);
-    following = holders(id, async (answer) => { meter.heard(answer); if (answer) show(where, ...places(id, answer, await members)); });
+    // Only a key for the whole node may learn about other nodes.
+    const seesNodes = may('read');
+    if (seesNodes) {
+      const members = read('/members').then((answer) => answer.members, () => []);
+      following = holders(id, async (answer) => { meter.heard(answer); if (answer) show(where, ...places(blob, answer, await members)); });
+    }
+    const mayChange = (right) => (hasKey || !blob.bucket) && may(right, blob.bucket, blob.key);
     const remove = h('button', { type: 'button', className: 'danger' }, texts.remove);
     remove.addEventListener('click', async () => {
       if (!await confirmed(texts.removeTitle(name), texts.removeText, texts.remove, texts.keep)) return;
@@ -67,20 +73,18 @@ export function blobView(place, id) {
       body.before(uploads);
       take([file], blob);
     });
-    const code = h('details', null, h('summary', null, blobs.qr));
-    code.addEventListener('toggle', () => { if (code.open && code.childElementCount === 1) code.append(...picture(blob)); });
+    const code = h('details', { hidden: isPrivate(blob) }, h('summary', null, blobs.qr));
+    code.addEventListener('toggle', () => { if (code.open && code.childElementCount === 1) code.append(...picture(blob, blob.url)); });
     show(body,
-      h('div', { className: 'title' }, h('h1', { tabIndex: -1 }, name), meter.element),
-      found.versions.length > 1 ? h('p', { className: 'warning' }, texts.conflict(found.versions.length), ' ', h('a', { href: `#/conflicts/${id}` }, texts.compare)) : null,
-      h('div', { className: 'row' }, copyButton(blob.url, blobs.copyLink, ''), shareButton(blob),
-        h('a', { className: 'button', href: `/blobs/${id}`, target: '_blank', rel: 'noopener' }, blobs.open),
-        h('a', { className: 'button', href: `/blobs/${id}?download`, download: '' }, blobs.download),
-        hasKey || !blob.bucket ? [other, h('label', { className: 'button', htmlFor: 'other' }, texts.replace), remove] : null),
-      h('div', { className: 'columns' },
+      h('div', { className: 'title' }, h('h1', { tabIndex: -1 }, name), seesNodes ? meter.element : null),
+      found.versions.length > 1 ? h('p', { className: 'warning' }, texts.conflict(found.versions.length), ' ', seesNodes ? h('a', { href: `#/conflicts/${id}` }, texts.compare) : null) : null,
+      h('div', { className: 'row' }, isPrivate(blob) ? shareButton(blob) : copyButton(blob.url, blobs.copyLink, ''), openButtons(blob),
+        mayChange('write') ? [other, h('label', { className: 'button', htmlFor: 'other' }, texts.replace)] : null, mayChange('delete') ? remove : null),
+      h('div', { className: seesNodes ? 'columns' : 'columns single' },
         h('section', { className: 'card' }, h('h2', null, texts.preview), preview(blob) ?? h('p', { className: 'soft' }, texts.noPreview)),
-        h('section', { className: 'card' }, h('h2', null, spread.holders), where, code)),
+        seesNodes || !code.hidden ? h('section', { className: 'card' }, seesNodes ? [h('h2', null, spread.holders), where] : null, code) : null),
       h('section', { className: 'card' }, h('h2', null, texts.facts), facts(blob, found)),
-      h('section', { className: 'card' }, h('h2', null, texts.commands), commands(blob, shown)));
+      h('section', { className: 'card' }, h('h2', null, texts.commands), commands(blob, mayChange)));
   }
 
   load();
@@ -93,12 +97,13 @@ export function blobView(place, id) {
   return () => { stop(); following?.stop(); };
 }
 
-function places(id, answer, members) {
+function places(blob, answer, members) {
   const holding = new Set(answer.holders.map((holder) => holder.id));
   const known = members.filter((member) => (member.state === 'alive' && answer.wanted === answer.members) || holding.has(member.id));
   return known.map((member) => h('li', { className: holding.has(member.id) ? 'has' : 'lacks' },
     mark(member.state),
-    h('a', { href: `${member.address}/blobs/${id}`, rel: 'noreferrer' }, host(member.address)),
+    // The node may belong to another owner, who must not get a shared link.
+    isPrivate(blob) ? host(member.address) : h('a', { href: `${member.address}/blobs/${blob.id}`, rel: 'noreferrer' }, host(member.address)),
     h('span', { className: 'soft' }, [member.self ? spread.here : null, holding.has(member.id) ? spread.has : spread.missing].filter(Boolean).join(' · '))));
 }
 
@@ -116,13 +121,14 @@ function facts(blob, found) {
   return h('dl', { className: 'facts' }, rows.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value))));
 }
 
-function commands(blob, shown) {
+function commands(blob, mayChange) {
   const lines = [
-    [texts.download, `curl ${isGuarded(blob.id) ? shown : ''}-OJ '${blob.url}?download'`],
-    // The command line sends its token only to the node that --node names.
-    [texts.resume, `gossip-cdn get ${isGuarded(blob.id) ? `${blob.id} --node ${new URL(blob.url).origin}` : blob.url} -o .`],
-    [texts.replace, `curl ${shown}-T FILE ${blob.url}`], [texts.remove, `curl ${shown}-X DELETE ${blob.url}`],
-  ];
+    [texts.download, `curl ${isPrivate(blob) ? credentials : ''}-OJ '${blob.url}?download'`],
+    // The command line sends its key only to the node that --node names.
+    [texts.resume, `gossip-cdn get ${isPrivate(blob) ? `${blob.id} --node ${new URL(blob.url).origin}` : blob.url} -o .`],
+    mayChange('write') && [texts.replace, `curl ${credentials}-T FILE ${blob.url}`],
+    mayChange('delete') && [texts.remove, `curl ${credentials}-X DELETE ${blob.url}`],
+  ].filter(Boolean);
   const row = ([what, line]) => h('li', null, h('span', { className: 'soft what' }, what), h('code', { tabIndex: 0 }, line), copyButton(line, general.copy, 'quiet small'));
   return h('ul', { className: 'commands' }, lines.map(row));
 }

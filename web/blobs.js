@@ -6,13 +6,20 @@ import { called, isId, isOfKey, size } from './format.js';
 import { calmly, follow } from './live.js';
 import { when } from './members.js';
 import { notice, problem } from './notices.js';
+import { may } from './rights.js';
 import { selection } from './selection.js';
+import { anchor } from './share.js';
 import { blobs as texts, general } from './texts.js';
 import { askAgain, onUploaded, section, take } from './uploads.js';
 
 const PAGE = 50;
 
 export function blobsView(place) {
+  show(place, h('h1', { tabIndex: -1, className: 'unseen' }, texts.title), may('create') ? dropZone() : null, section);
+  return may('read') ? list(place) : () => {};
+}
+
+function list(place) {
   const body = h('div', null);
   const below = h('div', { className: 'row', role: 'status' });
   const fresh = h('button', { type: 'button', className: 'quiet small', hidden: true });
@@ -20,7 +27,6 @@ export function blobsView(place) {
   const order = h('select', null, [['newest', texts.newest], ['name', texts.byName], ['id', texts.byId]].map(([value, name]) => h('option', { value }, name)));
   const selected = selection(() => { draw(); body.querySelector('input')?.focus(); }, () => load());
   place.append(
-    h('h1', { tabIndex: -1, className: 'unseen' }, texts.title), dropZone(), section,
     h('section', { className: 'card' },
       h('div', { className: 'row between' }, h('h2', null, texts.list), fresh),
       h('form', { className: 'row', role: 'search', onsubmit: (event) => { event.preventDefault(); load(); } },
@@ -91,19 +97,18 @@ export function blobsView(place) {
 }
 
 async function one(id) {
-  const { url, versions } = await read(`/blobs/${id}/versions`).catch((error) => {
+  const found = await read(`/blobs/${id}/versions`).catch((error) => {
     if (error.status === 404) return { versions: [] };
     throw error;
   });
-  const live = versions.filter((version) => !version.deleted).slice(0, 1);
-  return { blobs: live.map((version) => ({ ...version, id, url })), next: null };
+  const live = found.versions.filter((version) => !version.deleted).slice(0, 1);
+  return { blobs: live.map((version) => ({ ...version, id, url: found.url, public: found.public })), next: null };
 }
 
 function dropZone() {
   const input = h('input', { type: 'file', multiple: true, id: 'files', className: 'unseen' });
   input.addEventListener('change', () => { take([...input.files]); input.value = ''; });
-  const command = h('code', null, `curl -T FILE ${location.origin}/`);
-  credentials().then((shown) => show(command, `curl ${shown}-T FILE ${location.origin}/`), () => {});
+  const command = h('code', null, `curl ${credentials}-T FILE ${location.origin}/`);
   return h('section', { className: 'drop' },
     h('div', { className: 'arrow', 'aria-hidden': 'true' }),
     h('p', { className: 'big' }, texts.drop),
@@ -118,7 +123,7 @@ function table(blobs, box) {
     h('td', { className: 'type' }, blob.copies?.toString()),
     h('td', { className: 'type' }, blob.media_type),
     h('td', { className: 'number' }, when(blob.created)),
-    h('td', { className: 'act' }, h('a', { href: `/blobs/${blob.id}?download`, 'aria-label': `${texts.download} ${called(blob)}`, download: '' }, texts.download)));
+    h('td', { className: 'act' }, anchor(blob, { className: null, href: `/blobs/${blob.id}?download`, 'aria-label': `${texts.download} ${called(blob)}`, download: '' }, texts.download)));
   return h('table', { className: 'blobs' }, h('caption', { className: 'unseen' }, texts.list),
     h('thead', null, h('tr', null, h('th', { scope: 'col' }, texts.name), h('th', { scope: 'col', className: 'number' }, texts.bytes),
       h('th', { scope: 'col', className: 'type' }, texts.copies), h('th', { scope: 'col', className: 'type' }, texts.type), h('th', { scope: 'col', className: 'number' }, texts.when), h('td', null))),

@@ -1,24 +1,33 @@
 // The bucket browser: lists the buckets or the contents of a folder, with thumbnails for images.
 
-import { ask, read } from './api.js';
+import { ask, isLocked, read } from './api.js';
 import { confirmed, copyButton, h, keepFocus, show, toast } from './dom.js';
 import { escaped, isOfKey, size, tame } from './format.js';
 import { calmly, follow, inTurn } from './live.js';
 import { when } from './members.js';
 import { notice, problem, why } from './notices.js';
-import { opening } from './share.js';
-import { blobs, buckets as texts, general } from './texts.js';
+import { may, places } from './rights.js';
+import { anchor, opening, shareButton } from './share.js';
+import { blobs, buckets as texts, general, share } from './texts.js';
 
 const PAGE = 60;
 /** The largest picture that is shown, in bytes. The browser loads all of it and scales it down. */
 const PICTURE = 16 << 20;
 
 export function bucketsView(place) {
-  const [name, ...folders] = location.hash.split('/').slice(2).map((part) => { try { return decodeURIComponent(part); } catch { return part; } });
-  const prefix = folders.join('/').replace(/[^/]$/, '$&/');
+  const [, view, ...parts] = location.hash.split('/').map((part) => { try { return decodeURIComponent(part); } catch { return part; } });
+  const [name, ...folders] = view === 'buckets' ? parts : [];
+  // A key may be limited to a prefix that is not a folder, such as "logs/2026-".
+  const path = folders.join('/');
+  const prefix = entrances(name).includes(path) ? path : path.replace(/[^/]$/, '$&/');
   const body = h('div', null, h('p', { className: 'soft', role: 'status' }, general.loading));
   const more = h('button', { type: 'button', className: 'quiet', hidden: true, onclick: () => { wanted += 1; load(); } }, general.more);
   place.append(h('h1', { tabIndex: -1, className: 'trail' }, name ? trail(name, prefix) : texts.title), body, more);
+  if (name && !may('read', name, prefix)) {
+    const rows = entrances(name).filter((start) => start.startsWith(prefix)).map((start) => row(tame(start.slice(prefix.length)), folderLink(name, start)));
+    show(body, h('section', { className: 'card' }, rows.length ? table(rows) : notice(texts.unreadable)));
+    return () => {};
+  }
   let wanted = 1;
   let drawn = null;
   const tiles = new Map();
@@ -32,7 +41,7 @@ export function bucketsView(place) {
       if (drawn === JSON.stringify(pages)) return;
       drawn = JSON.stringify(pages);
       const all = (field) => pages.flatMap((page) => page[field]);
-      const parts = name ? [await actions(pages[0].bucket, prefix, load), folder(pages[0].bucket, prefix, all('folders'), all('objects'), tiles)] : list(all('buckets'));
+      const parts = name ? [actions(pages[0].bucket, prefix, all('objects'), load), folder(pages[0].bucket, prefix, all('folders'), all('objects'), tiles)] : list(all('buckets'));
       keepFocus(body, () => show(body, parts));
       more.hidden = pages.at(-1).next === null;
     } catch (error) {
@@ -43,60 +52,96 @@ export function bucketsView(place) {
 
   load();
   const soon = calmly(load, 1000);
-  return follow('/events', { record: ({ id }) => { if (isOfKey(id)) soon(); } }, soon);
+  return places('read').length ? follow('/events', { record: ({ id }) => { if (isOfKey(id)) soon(); } }, soon) : () => {};
 }
 
 /** The address of a folder in this page. */
 export const folderLink = (bucket, prefix) => `#/buckets/${bucket}/${escaped(prefix)}`;
 
+/** The prefixes of a bucket that the key may read, apart from a right on all buckets. */
+const entrances = (bucket) => [...new Set(places('read').filter((place) => bucket && place.bucket === bucket).map((place) => place.prefix))].sort();
+
+/** The address of the only prefix that the key may read; null if the key may read more or less than that. */
+export function homeFolder() {
+  const [only, other] = places('read');
+  return only?.prefix && !other ? folderLink(only.bucket, only.prefix) : null;
+}
+
 function trail(bucket, prefix) {
-  const names = [bucket, ...prefix.split('/').slice(0, -1)];
+  const names = [bucket, ...(prefix ? prefix.replace(/\/$/, '').split('/') : [])];
   const step = (name, at) => (at === names.length - 1 ? tame(name) : h('a', { href: folderLink(bucket, [...names.slice(1, at + 1), ''].join('/')) }, tame(name)));
   return [h('a', { href: '#/buckets' }, texts.title), ...names.flatMap((name, at) => [h('span', { className: 'soft' }, ' / '), step(name, at)])];
 }
 
-const readers = (bucket) => h('span', { className: bucket.public ? 'chip good' : 'chip' }, bucket.public ? texts.public : texts[bucket.needs_token ? 'private' : 'open']);
+const folderOf = (key) => key.replace(/[^/]*$/, '');
+const pathOf = (bucket, key) => new URL(bucket.url).pathname + escaped(key);
+const isPublic = (bucket, key) => bucket.public || bucket.public_prefixes.some((prefix) => key.startsWith(prefix));
 
-function list(buckets) {
-  const rows = buckets.map((bucket) => row(bucket.name, folderLink(bucket.name, ''), readers(bucket), when(bucket.created)));
-  return [h('p', { className: 'lead' }, texts.lead),
-    h('section', { className: 'card' }, rows.length ? table(rows, texts.readers, texts.made) : notice(texts.none, texts.command('BUCKET'), true))];
+/** Says who may read a folder. */
+function readers(bucket, prefix = '') {
+  const access = isPublic(bucket, prefix) ? texts.public : bucket.public_prefixes.some((each) => each.startsWith(prefix)) ? texts.partly : null;
+  if (!access) return h('span', { className: 'chip' }, isLocked ? texts.private : texts.open);
+  return h('span', { className: 'chip good' }, isLocked ? (bucket.listable ? texts.listable : texts.unlistable)(access) : access);
 }
 
-async function actions(bucket, prefix, done) {
-  const path = new URL(bucket.url).pathname + escaped(prefix);
-  // A link cannot carry the token, but a browser on the node's machine may need none.
-  const opens = !bucket.needs_token || await fetch(path, { method: 'HEAD' }).then((answer) => answer.ok, () => false);
-  const change = async () => {
-    if (!bucket.public && !await confirmed(texts.publishTitle(bucket.name), texts.publishText, texts.publishYes, general.cancel)) return;
-    ask(`/-/buckets/${bucket.name}?public=${!bucket.public}`, { method: 'PATCH' }).then(done, (error) => toast(general.failed(why(error))));
-  };
-  return h('div', { className: 'row actions', 'data-id': '/' }, copyButton(bucket.url + escaped(prefix), blobs.copyLink, ''),
-    opens ? [h('a', { className: 'button', href: path, target: '_blank', rel: 'noopener' }, blobs.open), h('a', { className: 'button', href: `${path}?zip` }, texts.zip)] : null,
-    h('button', { type: 'button', className: 'quiet', onclick: change }, bucket.public ? texts.hide : texts.publish), readers(bucket));
+function list(buckets) {
+  const start = (name) => (!may('read', name) && entrances(name).length === 1 ? entrances(name)[0] : '');
+  const rows = buckets.map((bucket) => row(bucket.name, folderLink(bucket.name, start(bucket.name)), readers(bucket), when(bucket.created)));
+  const none = may('read') || may('create') ? notice(texts.none, may('create') && texts.command('BUCKET'), true) : notice(texts.noneOfKey);
+  return [h('p', { className: 'lead' }, texts.lead), h('section', { className: 'card' }, rows.length ? table(rows, texts.readers, texts.made) : none)];
+}
+
+const actions = (bucket, prefix, objects, done) => h('div', { className: 'row actions', 'data-id': '/' },
+  prefix === folderOf(prefix) ? links(bucket, prefix, objects) : null, may('admin', bucket.name) ? settings(bucket, done) : null, readers(bucket, prefix));
+
+/** The buttons that pass a folder on, open it and download it. Its plain link is offered only if that opens without a key. */
+function links(bucket, prefix, objects) {
+  const [href, hasPublicFiles] = [pathOf(bucket, prefix), isPublic(bucket, prefix)];
+  const listing = { bucket: bucket.name, key: prefix, public: !isLocked || (hasPublicFiles && bucket.listable) };
+  const page = { ...listing, public: listing.public || (hasPublicFiles && objects.some((object) => object.key === `${prefix}index.html`)) };
+  return [
+    page.public ? copyButton(bucket.url + escaped(prefix), blobs.copyLink, '') : null,
+    listing.public ? null : shareButton(listing, hasPublicFiles && share.publicFiles),
+    anchor(page, { href, target: '_blank', rel: 'noopener' }, blobs.open), anchor(listing, { href: `${href}?zip` }, texts.zip),
+  ];
+}
+
+/** The buttons that make a bucket public or private, and listable or not. They ask before they reveal more. */
+function settings(bucket, done) {
+  const button = (text, query, ...question) => h('button', { type: 'button', className: 'quiet', onclick: async () => {
+    if (question.length && !await confirmed(...question, general.cancel)) return;
+    ask(`/-/buckets/${bucket.name}?${query}`, { method: 'PATCH' }).then(done, (error) => toast(general.failed(why(error))));
+  } }, text);
+  const access = bucket.public ? button(texts.hide, 'public=false')
+    : button(texts.publish, 'public=true', texts.publishTitle(bucket.name), bucket.listable ? texts.listText : texts.publishText, texts.publishYes);
+  const listing = bucket.listable ? button(texts.unlist, 'listable=false')
+    : button(texts.list, 'listable=true', texts.listTitle(bucket.name), texts.listText, texts.listYes);
+  return [access, isLocked && (bucket.public || bucket.public_prefixes.length > 0) ? listing : null];
 }
 
 /** `tiles` keeps the pictures of the last drawing, so that the browser does not load them again. */
 function folder(bucket, prefix, folders, objects, tiles) {
-  const called = (key) => tame(key.slice(prefix.length));
+  const called = (key) => tame(key.slice(folderOf(prefix).length));
   const isPicture = (object) => /\.(avif|bmp|gif|jpe?g|png|svg|webp)$/i.test(object.key) && object.size <= PICTURE;
   const rows = [
     ...folders.map((key) => row(called(key), folderLink(bucket.name, key), texts.folder, '')),
-    ...objects.filter((object) => object.key !== prefix && !isPicture(object)).map((object) => row(called(object.key), `#/blob/${object.id}`, size(object.size), when(object.created))),
+    ...objects.filter((object) => object.key !== folderOf(prefix) && !isPicture(object)).map((object) => row(called(object.key), `#/blob/${object.id}`, size(object.size), when(object.created))),
   ];
   const before = new Map(tiles);
   tiles.clear();
-  for (const object of objects.filter(isPicture)) tiles.set(object.id + object.blake3, before.get(object.id + object.blake3) ?? tile(bucket, object, called(object.key)));
+  for (const object of objects.filter(isPicture)) tiles.set(object.id + object.blake3, before.get(object.id + object.blake3) ?? tile(bucket, prefix, object, called(object.key)));
   return h('section', { className: 'card' }, rows.length ? table(rows, blobs.bytes, blobs.when) : null,
     tiles.size ? h('ul', { className: 'tiles' }, [...tiles.values()]) : null,
-    rows.length + tiles.size ? null : notice(texts.empty, texts.command(`${bucket.name}/${tame(prefix)}`), true));
+    rows.length + tiles.size ? null : notice(texts.empty, may('create', bucket.name, prefix) && texts.command(`${bucket.name}/${tame(prefix)}`), true));
 }
 
-function tile(bucket, object, name) {
+function tile(bucket, prefix, object, name) {
   const picture = h('img', { alt: '', loading: 'lazy', decoding: 'async' });
   // Other bytes get another address, or the browser would show the picture that it has.
-  const source = `/blobs/${object.id}?of=${object.blake3}`;
-  Promise.resolve(bucket.needs_token ? opening(source) : source).then((address) => { picture.src = address; }, () => picture.remove());
+  const source = `${pathOf(bucket, object.key)}?of=${object.blake3}`;
+  // One shared link serves all pictures of a folder.
+  const target = prefix === folderOf(prefix) ? { bucket: bucket.name, key: prefix } : { id: object.id };
+  opening({ ...target, public: isPublic(bucket, object.key) }, source).then((address) => { picture.src = address; }, () => picture.remove());
   return h('li', { 'data-id': name }, h('a', { href: `#/blob/${object.id}` }, picture, name), h('span', { className: 'soft' }, size(object.size)));
 }
 

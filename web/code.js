@@ -1,12 +1,14 @@
 // Shows a blob's link as a QR code.
 
-import { isGuarded } from './api.js';
 import { h } from './dom.js';
 import { called } from './format.js';
-import { blobs as texts, share } from './texts.js';
+import { blobs as texts } from './texts.js';
 
-/** The picture; with a hint if its link leads nowhere from another machine. `query` is that of a shared link. */
-export const code = (blob, query = '') => (isGuarded(blob.id) && !query ? [h('p', { className: 'soft small' }, share.noCode)] : [
-  h('img', { className: 'qr', src: `/blobs/${blob.id}/qr${query}`, alt: texts.qrOf(called(blob)), width: 256, height: 256 }),
-  ['127.0.0.1', '[::1]', 'localhost'].includes(new URL(blob.url).hostname) ? h('p', { className: 'soft small' }, texts.onlyHere) : null,
-].filter(Boolean));
+/** The QR code of a plain or shared link, with a hint if the link works only on this machine. A folder gets only the hint. */
+export function code(target, link) {
+  const { search, hostname } = new URL(link);
+  return [
+    target.id ? h('img', { className: 'qr', src: `/blobs/${target.id}/qr${search}`, alt: texts.qrOf(called(target)), width: 256, height: 256 }) : null,
+    ['127.0.0.1', '[::1]', 'localhost'].includes(hostname) ? h('p', { className: 'soft small' }, texts.onlyHere) : null,
+  ].filter(Boolean);
+}

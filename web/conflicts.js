@@ -6,6 +6,8 @@ import { brief, called, date, size, tame } from './format.js';
 import { calmly, follow, inTurn } from './live.js';
 import { notice, problem, why } from './notices.js';
 import { preview } from './preview.js';
+import { may } from './rights.js';
+import { anchor } from './share.js';
 import { conflicts as texts, general } from './texts.js';
 
 /** Conflicts shown at first, and more at a press. */
@@ -31,7 +33,7 @@ export function conflictsView(place, wanted) {
   const load = inTurn(async () => {
     try {
       const { ids, further } = wanted ? { ids: [wanted], further: false } : await find();
-      const all = await Promise.all(ids.map((id) => read(`/blobs/${id}/versions`)));
+      const all = await Promise.all(ids.map(versionsOf));
       const open = all.filter((found) => found.versions.length > 1);
       if (left) return;
       more.hidden = !further;
@@ -55,6 +57,12 @@ export function conflictsView(place, wanted) {
   return () => { left = true; stop(); };
 }
 
+/** The versions of a blob; none if the key may not see them, as with the settings of a bucket. */
+const versionsOf = (id) => read(`/blobs/${id}/versions`).catch((error) => {
+  if (error.status === 403) return { versions: [] };
+  throw error;
+});
+
 function conflict(found, done) {
   const name = called({ ...found.versions.find((version) => version.file_name || version.bucket), id: found.id });
   return h('section', { className: 'card conflict', 'aria-label': name, 'data-id': found.id },
@@ -65,6 +73,8 @@ function conflict(found, done) {
 
 function card(found, version, wins, done) {
   const source = `/blobs/${found.id}?version=${encodeURIComponent(version.version)}`;
+  const named = found.versions.find((each) => each.bucket);
+  const mayChoose = may(version.deleted ? 'delete' : 'write', named?.bucket, named?.key);
   const what = wins ? texts.keep : texts.choose;
   const choose = h('button', { type: 'button', className: wins ? 'quiet' : '', 'aria-label': texts.label(what, version.origin) }, what);
   choose.addEventListener('click', async () => {
@@ -84,7 +94,7 @@ function card(found, version, wins, done) {
   return h('li', { className: wins ? 'version wins' : 'version' },
     h('p', { className: 'head' }, h('span', { className: wins ? 'chip good' : 'chip' }, wins ? texts.winner : texts.sibling),
       h('strong', null, version.deleted ? texts.tombstone : version.key === '' ? texts.settings : `${tame(version.file_name ?? '')} ${size(version.size)}`)),
-    version.deleted ? null : preview({ ...version, id: found.id }, true),
+    version.deleted ? null : preview({ ...version, id: found.id, public: found.public }, true),
     h('dl', { className: 'facts' }, rows.filter(Boolean).map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)))),
-    h('div', { className: 'row' }, choose, version.deleted ? null : h('a', { className: 'button', href: `${source}&download`, download: '' }, texts.download)));
+    h('div', { className: 'row' }, mayChoose ? choose : null, version.deleted ? null : anchor(found, { href: `${source}&download`, download: '' }, texts.download)));
 }

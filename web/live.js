@@ -30,14 +30,14 @@ class Stream {
     this.control = control;
     this.listen(control.signal).catch((error) => error.status).then((status) => {
       if (this.control !== control) return;
-      // A node that wants another token is there.
+      // A node that refuses the key is reachable.
       heard(status === 401 || status === 403);
       this.pause();
       this.timer = setTimeout(() => this.connect(), 1500);
     });
   }
 
-  /** Reads events until the stream ends. An EventSource cannot send the token. */
+  /** Reads events until the stream ends. An EventSource cannot send the key. */
   async listen(signal) {
     const path = typeof this.path === 'function' ? this.path() : this.path;
     const answer = await ask(path, { headers: { accept: 'text/event-stream' }, signal });

@@ -5,6 +5,7 @@ import { announce, h, show, toast } from './dom.js';
 import { brief, clock, date } from './format.js';
 import { follow } from './live.js';
 import { notice, problem, why } from './notices.js';
+import { may } from './rights.js';
 import { general, messages as texts } from './texts.js';
 
 /** Messages asked for at a time, newest first. */
@@ -17,8 +18,8 @@ export function messagesView(place) {
   const said = h('p', { className: 'soft', role: 'status' });
   const empty = h('div', null, h('p', { className: 'soft' }, general.loading));
   place.append(h('h1', { tabIndex: -1 }, texts.title), h('p', { className: 'lead' }, texts.lead),
-    h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', null, texts.history), said), earlier, empty, history, waiting),
-    form(pending));
+    h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', null, texts.history), said), earlier, empty, history, waiting));
+  if (may('create')) place.append(form(pending));
 
   const seen = new Set();
   let first = 0;

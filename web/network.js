@@ -8,6 +8,7 @@ import { NetworkMap } from './map.js';
 import { announceChanges, compare, figures, inOrder, showMembers, withExchanges } from './members.js';
 import { notice, problem, why } from './notices.js';
 import { showPlacement } from './placement.js';
+import { may } from './rights.js';
 import { general, network as texts } from './texts.js';
 
 export function networkView(place) {
@@ -21,7 +22,8 @@ export function networkView(place) {
   let states = new Map();
   let said = new Map();
   place.append(h('h1', { tabIndex: -1 }, texts.title), h('p', { className: 'lead' }, texts.lead), numbers,
-    h('section', { className: 'card' }, map.element), h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), copies, introduction(() => refresh()));
+    h('section', { className: 'card' }, map.element), h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), copies);
+  if (may('admin')) place.append(introduction(() => refresh()));
 
   async function forget(member) {
     const name = host(member.address);
@@ -52,7 +54,7 @@ export function networkView(place) {
       map.draw(members);
       const rows = inOrder(members).map((member) => ({ ...said.get(member.id), ...member }));
       compare(rows);
-      showMembers(table, rows, forget);
+      showMembers(table, rows, may('admin') ? forget : null);
       alone.hidden = members.length !== 1;
       show(numbers, figures([
         [texts.live, `${status.live_members}`], [texts.blobs, `${status.blobs}`], [texts.here, size(status.payload_bytes)],

@@ -11,7 +11,7 @@ import { blob as texts, general } from './texts.js';
 const TEXT = 64 << 10;
 
 /**
- * What a version looks like, `{id, version, media_type, size, file_name}`; null if its type has no looks. One of many, `among`, loads pictures when
+ * What a version looks like, `{id, public, version, media_type, size, file_name}`; null if its type has no looks. One of many, `among`, loads pictures when
  * they come into sight and no sound or film before it is played: a browser has six connections to a node.
  */
 export function preview(blob, among = false) {
@@ -22,7 +22,7 @@ export function preview(blob, among = false) {
   const onerror = ({ target }) => target.replaceWith(h('p', { className: 'soft' }, texts.noPreview));
   const shown = (tag, properties) => {
     const target = h(tag, { ...properties, onerror });
-    opening(source).then((address) => { target.src = address; }, () => onerror({ target }));
+    opening(blob, source).then((address) => { target.src = address; }, () => onerror({ target }));
     return target;
   };
   // Nothing runs in a picture, an SVG included.

@@ -4,6 +4,7 @@ import { erase } from './api.js';
 import { confirmed, copyButton, h, show, toast } from './dom.js';
 import { called } from './format.js';
 import { why } from './notices.js';
+import { isPrivate, may } from './rights.js';
 import { blob as one, blobs as texts, general } from './texts.js';
 
 /** Answers about one blob: it is gone, or it was replaced. After any other, the next blob would fail as well. */
@@ -15,12 +16,14 @@ export function selection(draw, load) {
   const chosen = new Map();
   const said = h('span', { className: 'strong', role: 'status' });
   const links = () => [...chosen.values()].map((blob) => blob.url).join('\n');
-  const remove = h('button', { type: 'button', className: 'danger small', onclick: removeAll }, one.remove);
+  const remove = h('button', { type: 'button', className: 'danger small', hidden: !may('delete'), onclick: removeAll }, one.remove);
   const none = h('button', { type: 'button', className: 'quiet small', onclick: () => { chosen.clear(); arranged(); draw(); } }, texts.selectNone);
-  const bar = h('div', { className: 'row chosen', hidden: true }, said, copyButton(links, texts.copyLinks, 'quiet small'), remove, none);
+  const copy = copyButton(links, texts.copyLinks, 'quiet small');
+  const bar = h('div', { className: 'row chosen', hidden: true }, said, copy, remove, none);
 
   function arranged() {
     bar.hidden = chosen.size === 0;
+    copy.hidden = [...chosen.values()].some(isPrivate);
     show(said, texts.chosen(chosen.size));
   }
 
@@ -43,6 +46,7 @@ export function selection(draw, load) {
   }
 
   function box(blob) {
+    if (isPrivate(blob) && !may('delete')) return null;
     if (chosen.has(blob.id)) chosen.set(blob.id, blob);
     return h('input', {
       type: 'checkbox', checked: chosen.has(blob.id), 'aria-label': texts.select(called(blob)),

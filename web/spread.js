@@ -20,7 +20,7 @@ export function holders(id, heard) {
       heard(answer);
       if (answer.holders.length >= answer.wanted) return;
     } catch (error) {
-      if (stopped || error.status === 404 || error.status === 410) return;
+      if (stopped || [401, 404, 410].includes(error.status)) return;
       heard(null);
     }
     timer = setTimeout(ask, PAUSES[Math.min(asked++, PAUSES.length - 1)]);

@@ -16,26 +16,26 @@ export const general = {
   unreachable: 'the node is not responding. Is it running?',
   copy: 'Copy', copied: 'Copied', copyFailed: 'The browser does not allow copying; select the text instead.',
   cancel: 'Cancel', close: 'Close',
-  noToken: 'a token is required to write to this node.',
   changed: 'This file was replaced or deleted after the page loaded it. Reload the page.',
-  mayNotWrite: 'This token does not have the write right on this node. Ask the operator for one that does.',
+  exposed: 'This node is open and reachable from other machines: anybody who can reach it can read, upload and delete. For a private server, start a node with a root key and a new data folder.',
   wrong: 'Something went wrong',
 };
 
-export const token = {
-  title: 'Enter this node’s write token',
-  text: 'Ask the node’s operator for the token, which is in the --write-token file. This page remembers the token until you close the tab.',
-  again: 'The token is not correct.',
-  label: 'Token', use: 'Use token',
-  closed: { title: 'This node needs a token', text: 'The node’s operator can create a token with “gossip-cdn token”. This page remembers the token until you close the tab.' },
+export const signing = {
+  signIn: 'Sign in', signOut: 'Sign out',
+  lead: 'This node is private. Enter your access key, or paste ID:SECRET into either field.',
+  id: 'Key id', secret: 'Secret', remember: 'Stay signed in on this browser',
+  incomplete: 'Enter both the key id and the secret.',
+  hint: 'The key that you use for S3 works here too. If you have none, ask the node’s operator to run “gossip-cdn key create”.',
 };
 
 export const share = {
-  week: 'Share for a week', title: (name) => `Share ${name}`,
-  until: (when) => `Anybody with this link can open the file without a token until ${when}.`,
-  notPrivate: 'Even after the link expires, anybody can open the file by removing the “?” and everything after it. To prevent this, start the node with --private.',
-  notPrivateBucket: 'This bucket can be read without a token, so the file stays accessible after the link expires.',
-  noCode: 'This file’s link may require a token. Choose “Share for a week” to get a QR code that works without a token.',
+  share: 'Share', title: (name) => `Share ${name}`,
+  fileUntil: (when) => `Anybody with this link can open the file until ${when}.`,
+  folderUntil: (when) => `Anybody with this link can list and open everything in the folder, including files added later, until ${when}.`,
+  expires: (when) => `link expires ${when}`,
+  publicFiles: 'The files in this folder are public, so their own addresses keep working after the link expires.',
+  revoke: 'Revoke link', revoked: 'The link was revoked.',
 };
 
 export const blobs = {
@@ -44,6 +44,7 @@ export const blobs = {
   or: 'or paste a file, or',
   choose: 'choose files',
   folder: 'Folders cannot be uploaded here. Use a terminal: gossip-cdn put FOLDER --to BUCKET',
+  mayNotUpload: 'This key cannot upload files outside buckets. To upload into a bucket, use a terminal: gossip-cdn put FOLDER --to BUCKET',
   release: 'Release to upload',
   lead: 'What you upload here can be downloaded from every node.',
   terminal: 'Or from a terminal:',
@@ -80,9 +81,13 @@ export const buckets = {
   none: 'No buckets yet.', empty: 'This folder is empty.',
   command: (to) => `gossip-cdn put FOLDER --to ${to} --node ${location.origin}`,
   readers: 'Access', made: 'Created', folder: 'folder', zip: 'Download as a zip',
-  public: 'public', private: 'private', open: 'no token required',
+  public: 'public', private: 'private', open: 'no key required', partly: 'partly public',
+  listable: (access) => `${access}, listable`, unlistable: (access) => `${access}, not listable`,
   publish: 'Make the bucket public', hide: 'Make the bucket private',
-  publishTitle: (name) => `Make ${name} public?`, publishText: 'Everybody can then read and list all files in this bucket, without a token.', publishYes: 'Make it public',
+  publishTitle: (name) => `Make ${name} public?`, publishText: 'Everybody who knows the address of a file in this bucket can then read it without a key.', publishYes: 'Make it public',
+  list: 'Allow listing', unlist: 'Forbid listing',
+  listTitle: (name) => `Let everybody list ${name}?`, listText: 'Everybody can then see the names of all public files in this bucket, and download them as a zip.', listYes: 'Allow it',
+  unreadable: 'This key cannot list this folder.', noneOfKey: 'This key has access to no existing bucket.',
 };
 
 export const placement = {

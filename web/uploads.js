@@ -1,14 +1,15 @@
 // The upload queue, with progress bars and a card for each finished upload. Uploads continue when the user switches to
 // another view.
 
-import { upload } from './api.js';
+import { hasKey, upload } from './api.js';
 import { code as picture } from './code.js';
 import { announce, copyButton, h, show, toast } from './dom.js';
-import { called, size, tame } from './format.js';
+import { called, date, size, tame } from './format.js';
 import { why } from './notices.js';
-import { shareButton } from './share.js';
+import { isPrivate, may } from './rights.js';
+import { openButtons, revokeButton, shareButton } from './share.js';
 import { holders, spreadMeter } from './spread.js';
-import { blobs as texts, general } from './texts.js';
+import { blobs as texts, general, share } from './texts.js';
 
 /** Uploads at the same time: a browser opens six connections to a node, and the page needs some of them. */
 const TOGETHER = 3;
@@ -16,8 +17,8 @@ const TOGETHER = 3;
 const WINDOW = 4000;
 
 const waiting = [];
+const running = new Set();
 const meters = new Set();
-let running = 0;
 let done = () => {};
 
 /** More results than this take a line each. */
@@ -42,11 +43,21 @@ function arranged() {
 /** Calls `listener` after each upload. */
 export const onUploaded = (listener) => { done = listener; };
 
-const isBusy = () => running + waiting.length > 0;
+const isBusy = () => running.size + waiting.length > 0;
 
 /** What became of the blobs of this page may have changed: asks who holds them. */
 export function askAgain(id) {
   for (const meter of meters) if (meter.id === id) meter.ask();
+}
+
+/** Cancels all uploads and removes their results. */
+export function forgetUploads() {
+  waiting.length = 0;
+  for (const each of running) each.cancel();
+  for (const meter of meters) meter.stop();
+  meters.clear();
+  show(list);
+  arranged();
 }
 
 /** Takes files to upload; one may take the place of the blob `old`. */
@@ -57,7 +68,7 @@ export function take(files, old) {
 }
 
 function next() {
-  while (running < TOGETHER && waiting.length > 0) waiting.shift().start();
+  while (running.size < TOGETHER && waiting.length > 0) waiting.shift().start();
 }
 
 class Upload {
@@ -75,14 +86,14 @@ class Upload {
   }
 
   start() {
-    running += 1;
+    running.add(this);
     this.samples = [[performance.now(), 0]];
     this.bar.value = 0;
     this.item.classList.remove('bad');
     show(this.note, texts.starting(this.file.size));
     this.offer(general.cancel, texts.cancelOne(this.name), () => this.cancel());
     this.request = upload(this.file, (sent) => this.progress(sent), this.old);
-    this.request.done.then((blob) => this.finish(blob), (error) => this.fail(error)).finally(() => { running -= 1; next(); });
+    this.request.done.then((blob) => this.finish(blob), (error) => this.fail(error)).finally(() => { running.delete(this); next(); });
   }
 
   progress(sent) {
@@ -124,7 +135,7 @@ class Upload {
 
   finish(blob) {
     announce(texts.done(this.name));
-    this.item.replaceWith(resultCard(blob));
+    this.item.replaceWith(resultCard(blob.bucket ? { ...blob, public: this.old.public } : blob));
     arranged();
     done(blob);
   }
@@ -138,31 +149,37 @@ function remove(item) {
 /** What was uploaded, and what can be done with it: the link first. */
 function resultCard(blob) {
   const name = called(blob);
-  const meter = spreadMeter();
-  const following = holders(blob.id, meter.heard);
-  const entry = { id: blob.id, ask: following.ask };
-  meters.add(entry);
-  const code = h('div', { className: 'qr', hidden: true });
-  const qr = h('button', { type: 'button', className: 'quiet', 'aria-expanded': 'false' }, texts.qr);
-  qr.addEventListener('click', () => {
-    if (!code.firstChild) code.append(...picture(blob));
-    code.hidden = !code.hidden;
-    qr.setAttribute('aria-expanded', String(!code.hidden));
-  });
+  const meter = may('read') ? spreadMeter() : null;
+  const entry = meter && { id: blob.id, ...holders(blob.id, meter.heard) };
+  if (entry) meters.add(entry);
   const item = h('li', { className: 'result' });
-  item.append(
-    h('div', { className: 'head' },
-      h('span', { className: 'tick', 'aria-hidden': 'true' }, '✓'),
-      h('span', { className: 'name' }, name), h('span', { className: 'soft' }, size(blob.size)), meter.element),
-    h('code', { className: 'link', tabIndex: 0 }, blob.url),
-    h('div', { className: 'row' },
-      copyButton(blob.url, texts.copyLink, ''), shareButton(blob), qr,
-      h('a', { className: 'button', href: `/blobs/${blob.id}`, target: '_blank', rel: 'noopener' }, texts.open),
-      h('a', { className: 'button', href: `/blobs/${blob.id}?download`, download: '' }, texts.download),
-      h('a', { className: 'button', href: `#/blob/${blob.id}` }, texts.details),
-      h('button', { type: 'button', className: 'quiet bare', 'aria-label': texts.dismissOne(name), onclick: () => { following.stop(); meters.delete(entry); remove(item); } }, texts.dismiss)),
+  const mayRead = may('read', blob.bucket, blob.key);
+  const details = mayRead ? h('a', { className: 'button', href: `#/blob/${blob.id}` }, texts.details) : null;
+  const dismiss = h('button', { type: 'button', className: 'quiet bare', 'aria-label': texts.dismissOne(name), onclick: () => { entry?.stop(); meters.delete(entry); remove(item); } }, texts.dismiss);
+  const head = (note) => h('div', { className: 'head' },
+    h('span', { className: 'tick', 'aria-hidden': 'true' }, '✓'),
+    h('span', { className: 'name' }, name), h('span', { className: 'soft' }, size(blob.size)), meter?.element, note ? h('span', { className: 'soft small' }, note) : null);
+  const withoutLink = (note) => show(item, head(note), h('div', { className: 'row' }, mayRead ? [shareButton(blob), ...openButtons(blob)] : null, details, dismiss));
+  // The node returns a shared link for a private blob, but not for a private object in a bucket.
+  if (isPrivate(blob) && !blob.until) { withoutLink(); return item; }
+  const [qr, code] = qrToggle(blob);
+  const revoke = blob.until ? revokeButton(blob.url, () => { withoutLink(share.revoked); arranged(); dismiss.focus(); }) : null;
+  show(item, head(blob.until && share.expires(date(blob.until))), h('code', { className: 'link', tabIndex: 0 }, blob.url),
+    h('div', { className: 'row' }, copyButton(blob.url, texts.copyLink, ''), qr, openButtons({ id: blob.id, public: true }, new URL(blob.url).search), details, revoke, dismiss),
     code);
   return item;
+}
+
+/** A button that shows and hides the QR code of a blob's link, and the place of that code. */
+function qrToggle(blob) {
+  const code = h('div', { className: 'qr', hidden: true });
+  const button = h('button', { type: 'button', className: 'quiet', 'aria-expanded': 'false' }, texts.qr);
+  button.addEventListener('click', () => {
+    if (!code.firstChild) code.append(...picture(blob, blob.url));
+    code.hidden = !code.hidden;
+    button.setAttribute('aria-expanded', String(!code.hidden));
+  });
+  return [button, code];
 }
 
 /** Takes what is dropped anywhere on the page, and pasted files. `arrived` is called first, to show where they are. */
@@ -170,9 +187,12 @@ export function receive(arrived) {
   const cover = h('div', { className: 'cover', hidden: true }, h('p', null, texts.release));
   document.body.append(cover);
   const hasFiles = (event) => [...(event.dataTransfer?.types ?? [])].includes('Files');
+  const accept = (files) => {
+    if (may('create')) { arrived(); take(files); } else if (hasKey()) toast(texts.mayNotUpload);
+  };
   let depth = 0;
-  addEventListener('dragenter', (event) => { if (hasFiles(event)) { depth += 1; cover.hidden = false; } });
-  addEventListener('dragleave', (event) => { if (hasFiles(event)) { depth -= 1; cover.hidden = depth > 0 ? false : true; } });
+  addEventListener('dragenter', (event) => { if (hasFiles(event) && may('create')) { depth += 1; cover.hidden = false; } });
+  addEventListener('dragleave', (event) => { if (hasFiles(event) && depth > 0) { depth -= 1; cover.hidden = depth > 0 ? false : true; } });
   addEventListener('dragover', (event) => { if (hasFiles(event)) { event.preventDefault(); event.dataTransfer.dropEffect = 'copy'; } });
   addEventListener('drop', (event) => {
     depth = 0;
@@ -183,14 +203,13 @@ export function receive(arrived) {
     const isFolder = (item) => item.webkitGetAsEntry?.()?.isDirectory;
     if (items.some(isFolder)) toast(texts.folder);
     const files = items.filter((item) => !isFolder(item)).map((item) => item.getAsFile()).filter(Boolean);
-    if (files.length) { arrived(); take(files); }
+    if (files.length) accept(files);
   });
   addEventListener('paste', (event) => {
     const files = [...(event.clipboardData?.files ?? [])];
     if (files.length === 0) return;
     event.preventDefault();
-    arrived();
-    take(files);
+    accept(files);
   });
   addEventListener('beforeunload', (event) => { if (isBusy()) event.preventDefault(); });
 }

@@ -22,6 +22,7 @@ fn version(node: u8, stamp: u64, seen: &VectorClock) -> Version {
         media_type: "image/jpeg".to_owned(),
         file_name: Some("photo of a summer.jpg".to_owned()),
         object: None,
+        is_public: false,
     };
     Version { stamp: Stamp(stamp), origin, content: Content::Payload(payload), clock, more: Default::default() }
 }

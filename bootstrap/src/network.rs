@@ -13,7 +13,7 @@ use gossip_cdn_protocol::model::horizon::Horizon;
 use gossip_cdn_protocol::wire::{Envelope, Introduction, Join, VERSION};
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_server::clock::Clock;
-use gossip_cdn_server::events::{Feed, Listener};
+use gossip_cdn_server::events::{Feed, Source};
 use parking_lot::Mutex;
 
 use crate::disk::{Disk, Found};
@@ -123,8 +123,8 @@ impl Network {
     }
 
     /// A feed of all changes from now on.
-    pub fn changes(&self) -> Listener<Change> {
-        self.changes.listen(Change::event)
+    pub fn changes(&self) -> impl Source + use<> {
+        self.changes.listen(|change| Some(change.event()))
     }
 
     /// How many members are in which state.

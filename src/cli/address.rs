@@ -1,9 +1,10 @@
 //! Parses node addresses and blob references given on the command line.
 
 use std::fmt;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::{ToSocketAddrs as _, UdpSocket};
 use std::str::FromStr;
 
+use gossip_cdn_protocol::model::grant::link::PARAMETER;
 use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_protocol::{BlobId, VersionId};
 use gossip_cdn_schema::keys;
@@ -13,11 +14,26 @@ use gossip_cdn_schema::keys;
 pub(crate) struct NodeUrl(String);
 
 impl NodeUrl {
-    /// The socket addresses that its host and port resolve to.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        let (scheme, authority) = self.0.split_once("://").unwrap_or_default();
-        let default_port = if scheme == "https" { 443 } else { 80 };
-        authority.to_socket_addrs().or_else(|_| format!("{authority}:{default_port}").to_socket_addrs()).into_iter().flatten()
+    pub(crate) fn is_https(&self) -> bool {
+        self.0.starts_with("https://")
+    }
+
+    /// The URL without its scheme.
+    pub(crate) fn authority(&self) -> &str {
+        self.0.split_once("://").unwrap_or_default().1
+    }
+
+    /// The authority, with the scheme's default port if it has none.
+    pub(crate) fn host_and_port(&self) -> String {
+        match self.authority() {
+            authority if authority.contains(':') && !authority.ends_with(']') => authority.to_owned(),
+            host => format!("{host}:{}", if self.is_https() { 443 } else { 80 }),
+        }
+    }
+
+    /// Whether the host resolves to an address of this machine. Only such an address can be bound.
+    pub(crate) fn is_on_this_machine(&self) -> bool {
+        self.host_and_port().to_socket_addrs().into_iter().flatten().any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
     }
 }
 
@@ -71,11 +87,10 @@ impl FromStr for BlobRef {
             return Err(format!("this link points to the blob's {name}, not to the blob; remove /{name}"));
         }
         let version = query.split('&').find_map(|pair| pair.strip_prefix("version="));
-        let share: Vec<_> = query.split('&').filter(|pair| matches!(pair.split_once('='), Some(("until" | "by" | "sig", _)))).collect();
         Ok(Self {
             node: Some(node.parse()?),
             id: parse_id(id)?,
-            share: (!share.is_empty()).then(|| share.join("&")),
+            share: share_token(link).map(|token| format!("{PARAMETER}={token}")),
             version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_protocol::model::ids::NameError| bad.to_string())?,
         })
     }
@@ -92,12 +107,21 @@ pub(crate) enum BlobName {
     },
 }
 
+impl BlobName {
+    /// The node in the link, if it was a link.
+    pub(crate) fn node(&self) -> Option<&NodeUrl> {
+        match self {
+            Self::Id(blob) => blob.node.as_ref(),
+            Self::Key { node, .. } => Some(node),
+        }
+    }
+}
+
 impl FromStr for BlobName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let link = text.split('#').next().unwrap_or_default();
-        let (node, path) = link.split_at(link.match_indices('/').nth(2).map_or(link.len(), |(at, _)| at));
+        let (node, path) = split_link(text);
         match keys::split(path.split('?').next().unwrap_or_default()) {
             Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key { node: node.parse()?, path: path.to_owned() }),
             Some(_) if path.ends_with('/') => {
@@ -106,6 +130,17 @@ impl FromStr for BlobName {
             Some(_) | None => text.parse().map(Self::Id),
         }
     }
+}
+
+/// Splits a link into its origin, and its path with the query.
+pub(crate) fn split_link(text: &str) -> (&str, &str) {
+    let link = text.split('#').next().unwrap_or_default();
+    link.split_at(link.match_indices('/').nth(2).map_or(link.len(), |(at, _)| at))
+}
+
+/// The token in the query of a shared link.
+pub(crate) fn share_token(link: &str) -> Option<&str> {
+    link.split_once('?')?.1.split('&').find_map(|pair| pair.strip_prefix(PARAMETER)?.strip_prefix('='))
 }
 
 fn parse_id(text: &str) -> Result<BlobId, String> {

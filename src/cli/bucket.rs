@@ -1,11 +1,11 @@
-//! The `bucket` command: lists, creates and removes buckets, and makes them public.
+//! The `bucket` command: lists, creates and removes buckets, and makes them public or private.
 
 use std::str::FromStr;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_schema::keys::{is_folder, path_of};
+use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
 use serde_json::Value;
 
 use super::client::{Client, with_query};
@@ -56,14 +56,25 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Allow anyone to read and list a bucket; prints its link
+    /// Allow anyone to read a bucket, or the files under a prefix; prints the link
     Public {
-        /// Bucket name
-        #[arg(value_parser = name)]
-        bucket: String,
-        /// Make a bucket private again
+        /// Bucket name, optionally followed by a key prefix such as img/
+        #[arg(value_name = "BUCKET[/PREFIX]")]
+        target: KeyRef,
+        /// Also allow anyone to list all public files of the bucket, and to download them as a zip archive
         #[arg(long)]
-        off: bool,
+        list: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Make a bucket, or the files under a prefix, private again
+    Private {
+        /// Bucket name, optionally followed by a key prefix such as img/
+        #[arg(value_name = "BUCKET[/PREFIX]")]
+        target: KeyRef,
+        /// Only stop anyone from listing the bucket's public files; they stay readable
+        #[arg(long)]
+        list: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -137,36 +148,49 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
     match arguments.command {
         BucketCommand::Ls { folder, recursive, json, connection } => {
             let mut pages = folder.map_or_else(|| Pages::of("/-/buckets", String::new(), true), |folder| folder.pages(recursive));
-            let client = connection.client();
+            let client = connection.client().await?;
             while let Some(page) = pages.next(&client).await? {
-                screen.raw(&if json { format!("{page}\n") } else { rows(&page) })?;
+                screen.raw(&if json { format!("{page}\n") } else { rows(&client, &page).await? })?;
             }
         }
-        BucketCommand::Make { bucket, connection } => screen.line(&text_of(&make(&connection.client(), &bucket).await?, "url"))?,
-        BucketCommand::Rm { target, recursive, connection } => remove(&connection.client(), &target, recursive).await?,
-        BucketCommand::Public { bucket, off, connection } => {
-            let bucket = set_public(&connection.client(), &bucket, !off).await?;
-            screen.line(&text_of(&bucket, "url"))?;
-            if off && bucket["needs_token"] == false {
-                screen.note("this node allows reads without a token, so anyone who can reach it can still read the bucket");
+        BucketCommand::Make { bucket, connection } => screen.line(&text_of(&make(&connection.client().await?, &bucket).await?, "url"))?,
+        BucketCommand::Rm { target, recursive, connection } => remove(&connection.client().await?, &target, recursive).await?,
+        BucketCommand::Public { target, list, connection } => {
+            let bucket = configure(&connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
+            screen.line(&(text_of(&bucket, "url") + &escaped(&target.key)))?;
+        }
+        BucketCommand::Private { target, list, connection } => {
+            if list && !target.key.is_empty() {
+                return Err(CommandError::Usage("--list applies to a whole bucket: leave out the prefix".into()));
+            }
+            let client = connection.admin().await?;
+            configure(&client, &target, (!list).then_some(false), list.then_some(false)).await?;
+            if !client.is_locked().await? {
+                screen.note("this node is open, so anyone who can reach it can still read and list the bucket");
             }
         }
     }
     Ok(Tally::default())
 }
 
-fn rows(page: &Value) -> String {
-    let buckets = entries(page, "buckets").map(|bucket| {
-        let readers = match (bucket["public"] == true, bucket["needs_token"] == true) {
-            (true, _) => "public",
-            (false, true) => "private",
-            (false, false) => "open",
-        };
-        vec![text_of(bucket, "created"), readers.into(), text_of(bucket, "name")]
-    });
+/// Who may read a bucket, in words.
+fn readers(bucket: &Value, is_locked: bool) -> String {
+    let prefixes = Vec::from_iter(entries(bucket, "public_prefixes").filter_map(Value::as_str).map(printable)).join(" ");
+    let listable = if bucket["listable"] == true { ", listable" } else { "" };
+    match (bucket["public"] == true, prefixes.is_empty()) {
+        (true, _) => format!("public{listable}"),
+        (false, false) => format!("public under {prefixes}{listable}"),
+        (false, true) => (if is_locked { "private" } else { "open" }).to_owned(),
+    }
+}
+
+async fn rows(client: &Client, page: &Value) -> Result<String, CommandError> {
+    let is_locked = page["buckets"].is_array() && client.is_locked().await?;
+    let buckets =
+        entries(page, "buckets").map(|bucket| vec![text_of(bucket, "created"), readers(bucket, is_locked), text_of(bucket, "name")]);
     let folders = entries(page, "folders").filter_map(Value::as_str).map(|folder| vec![String::new(), "folder".into(), printable(folder)]);
     let objects = entries(page, "objects").map(|object| vec![text_of(object, "created"), size_of(object), text_of(object, "key")]);
-    table(&buckets.chain(folders).chain(objects).collect::<Vec<_>>())
+    Ok(table(&buckets.chain(folders).chain(objects).collect::<Vec<_>>()))
 }
 
 /// Makes a bucket unless it is there, and returns its description.
@@ -174,9 +198,21 @@ pub(super) async fn make(client: &Client, bucket: &str) -> Result<Value, Command
     client.change(Method::PUT, &format!("/-/buckets/{bucket}")).await
 }
 
-/// Makes a bucket public or private, and returns its description.
-pub(super) async fn set_public(client: &Client, bucket: &str, is_public: bool) -> Result<Value, CommandError> {
-    client.change(Method::PATCH, &format!("/-/buckets/{bucket}?public={is_public}")).await
+/// Changes who may read under the prefix `target.key`, and who may list the bucket. Returns the bucket's description.
+pub(super) async fn configure(
+    client: &Client,
+    target: &KeyRef,
+    public: Option<bool>,
+    listable: Option<bool>,
+) -> Result<Value, CommandError> {
+    let [public, listable] = [public, listable].map(|value| value.map(|value| value.to_string()));
+    let query = [("prefix", Some(target.key.clone())), ("public", public), ("listable", listable)];
+    client.change(Method::PATCH, &with_query(&format!("/-/buckets/{}", target.bucket), &query)).await
+}
+
+/// Whether a bucket's description says that anyone may read under a prefix.
+pub(super) fn is_public(bucket: &Value, prefix: &str) -> bool {
+    bucket["public"] == true || entries(bucket, "public_prefixes").filter_map(Value::as_str).any(|public| prefix.starts_with(public))
 }
 
 async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandError> {

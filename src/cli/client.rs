@@ -5,23 +5,30 @@
 //! 2. This client cannot detect a truncated body, so callers must verify the length and hash of a download.
 //! 3. Redirects are not followed. Nodes send them only for folders, and a streamed upload could not be sent a second
 //!    time.
-//! 4. The token is sent only to the node given by `--node`, never to another host.
+//! 4. The key is sent only to the command's own node, never to the host in a link. An admin key is sent only after the
+//!    node has proved its TLS key, and no key is sent over plain HTTP to a public address: see [`connector`].
 
-use std::path::Path;
+use std::fmt::Debug;
+use std::rc::Rc;
 use std::time::Duration;
 
+use actix_rt::net::ActixStream;
+use actix_service::Service;
+use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::SendRequestError;
-use awc::http::{Method, StatusCode, header};
-use awc::{ClientRequest, ClientResponse, SendClientRequest};
+use awc::http::{Method, StatusCode, Uri, header};
+use awc::{ClientRequest, ClientResponse, Connector, SendClientRequest};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use gossip_cdn_server::admin_token::AdminToken;
-use gossip_cdn_server::tls;
+use gossip_cdn_server::admin_key::AdminKey;
+use gossip_cdn_server::{clock, tls};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::address::{BlobName, BlobRef, NodeUrl};
+use super::connector::{self, Pin};
+use super::credentials::Key;
 use super::error::CommandError;
 use super::screen::printable;
 
@@ -42,43 +49,69 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A client of one node; it belongs to the thread of its actix system.
 #[derive(Clone)]
 pub(crate) struct Client {
+    /// Connects to any host. It carries a key only to an `https` URL.
     http: awc::Client,
     pub(crate) node: NodeUrl,
-    token: Option<String>,
+    key: Option<Key>,
+    channel: Channel,
+    /// Why the admin key of a node on this machine is not used.
+    pub(crate) admin_key_problem: Option<String>,
     /// The query of a shared link, which goes with every read.
     share: Option<String>,
     /// How long the head of an answer may take.
     pub(crate) time_limit: Duration,
 }
 
+/// The connections that a client uses for its node.
+#[derive(Clone)]
+enum Channel {
+    /// Those that the node's URL asks for.
+    Any,
+    /// See [`connector::private`].
+    Private(awc::Client),
+    /// See [`connector::pinned`].
+    Pinned(awc::Client),
+}
+
 impl Client {
-    pub(crate) fn new(node: NodeUrl, token: Option<String>) -> Self {
-        let connector = awc::Connector::new().timeout(CONNECT).conn_keep_alive(KEEP_ALIVE).rustls_0_23(tls::trusted_here());
-        let http = awc::Client::builder()
-            .connector(connector)
-            .disable_timeout()
-            .disable_redirects()
-            .add_default_header((header::USER_AGENT, concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"))))
-            .finish();
-        Self { http, node, token, share: None, time_limit: HEAD }
+    /// A client without a key.
+    pub(crate) fn new(node: NodeUrl) -> Self {
+        let http = built(Connector::new().rustls_0_23(tls::trusted_here()));
+        Self { http, node, key: None, channel: Channel::Any, admin_key_problem: None, share: None, time_limit: HEAD }
     }
 
-    /// Adds the admin token from the node's data folder, if no token was given and this user can read it. Otherwise the
-    /// client stays as it is, and the node's refusal says what to do.
-    pub(crate) async fn with_admin_token(self) -> Self {
-        let found = async {
-            let located: Value = self.token.is_none().then(|| self.json("/-/admin-token"))?.await.ok()?;
-            let token = AdminToken::read(Path::new(located["file"].as_str()?))?;
-            // Connect to the address that was checked: the name may resolve to others too.
-            let address = self.node.addresses().find_map(|address| token.destination(address))?;
-            Some(Self::new(format!("http://{address}").parse().ok()?, Some(token.reveal().to_owned())))
+    /// Sends the key with every request, over connections that are safe for it.
+    pub(crate) fn with_key(self, key: Key) -> Result<Self, CommandError> {
+        let client = match AdminKey::node_of(&key.id) {
+            Some(node) => self.pinned(Rc::new(node.into()))?,
+            None if self.node.is_https() => self,
+            None => Self { channel: Channel::Private(built(Connector::new().connector(connector::private()))), ..self },
         };
-        found.await.unwrap_or(self)
+        Ok(client.sending(key))
     }
 
-    /// A client of that node. If it is another one, it gets no token.
+    /// Connects only to the node that proves the pinned TLS key.
+    pub(crate) fn pinned(self, pin: Pin) -> Result<Self, CommandError> {
+        let seed = clock::entropy().map_err(|error| CommandError::Failed(format!("cannot generate a TLS key: {error}")))?;
+        Ok(Self { channel: Channel::Pinned(built(Connector::new().connector(connector::pinned(pin, seed)))), ..self })
+    }
+
+    /// Sends the key with every request. The caller has made sure that this client's connections are safe for it.
+    pub(crate) fn sending(self, key: Key) -> Self {
+        Self { key: Some(key), ..self }
+    }
+
+    /// A client of that node. If it is another one, it gets no key.
     pub(crate) fn at(&self, node: &NodeUrl) -> Self {
-        Self { node: node.clone(), token: self.token.clone().filter(|_| *node == self.node), ..self.clone() }
+        match *node == self.node {
+            true => self.clone(),
+            false => Self { node: node.clone(), key: None, channel: Channel::Any, admin_key_problem: None, ..self.clone() },
+        }
+    }
+
+    /// Whether the node is locked. Call it after a request has succeeded for which a locked node requires a key.
+    pub(crate) async fn is_locked(&self) -> Result<bool, CommandError> {
+        Ok(self.key.is_some() && self.json::<Value>("/-/whoami").await?["kind"] != "open")
     }
 
     /// A client that reads the blob: at the node in its link, or else at this client's.
@@ -100,23 +133,32 @@ impl Client {
         let client = self.at(node);
         let answer = client.answer(client.write(Method::HEAD, path).send()).await?;
         let Some(id) = answer.headers().get("blob").and_then(|id| id.to_str().ok()) else {
-            return Err(CommandError::of_status(answer.status(), format!("{node}{path} did not return a file: {}", answer.status())));
+            let text = format!("{node}{} did not return a file: {}", path.split('?').next().unwrap_or_default(), answer.status());
+            return Err(client.error_of(answer.status(), text));
         };
         format!("{node}/blobs/{id}?{}", path.split_once('?').map_or("", |(_, query)| query)).parse().map_err(CommandError::Failed)
     }
 
-    /// A request that reads. In a closed network, lists need the token too.
+    /// A request that reads, with the key and the token of a shared link.
     pub(crate) fn read(&self, path: &str) -> ClientRequest {
         let joint = if path.contains('?') { '&' } else { '?' };
         self.write(Method::GET, &self.share.as_ref().map_or_else(|| path.to_owned(), |share| format!("{path}{joint}{share}")))
     }
 
-    /// A request that writes, with the token.
+    /// A request with the key.
     pub(crate) fn write(&self, method: Method, path: &str) -> ClientRequest {
-        let request = self.http.request(method, format!("{}{path}", self.node)).no_decompress();
-        match &self.token {
-            Some(token) => request.bearer_auth(token),
-            None => request,
+        let request = match &self.channel {
+            Channel::Any => self.http.request(method, format!("{}{path}", self.node)),
+            Channel::Private(http) => http.request(method, format!("{}{path}", self.node)),
+            // The connector adds its own TLS, so awc must not. The headers make the node build links with the user's URL.
+            Channel::Pinned(http) => http
+                .request(method, format!("http://{}{path}", self.node.host_and_port()))
+                .insert_header((header::HOST, self.node.authority()))
+                .insert_header(("x-forwarded-proto", if self.node.is_https() { "https" } else { "http" })),
+        };
+        match &self.key {
+            Some(key) => request.no_decompress().bearer_auth(key.reveal()),
+            None => request.no_decompress(),
         }
     }
 
@@ -130,7 +172,32 @@ impl Client {
     /// Waits for a successful answer. Any other becomes a fault with the node's text.
     pub(crate) async fn success(&self, sent: SendClientRequest) -> Result<ClientResponse, CommandError> {
         let response = self.answer(sent).await?;
-        if response.status().is_success() { Ok(response) } else { Err(refusal(response).await) }
+        if response.status().is_success() { Ok(response) } else { Err(self.refusal(response).await) }
+    }
+
+    /// The fault that an unsuccessful answer means.
+    pub(crate) async fn refusal(&self, response: ClientResponse) -> CommandError {
+        let status = response.status();
+        if let Some(elsewhere) = response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
+            let elsewhere = printable(&String::from_utf8_lossy(elsewhere.as_bytes()));
+            return CommandError::Failed(format!("the request was redirected to {elsewhere}; set --node to that server's base URL"));
+        }
+        let body = collect(response).await.unwrap_or_default();
+        self.error_of(status, explain(status, &body))
+    }
+
+    /// If access was denied, adds which key was sent, or how to give one.
+    fn error_of(&self, status: StatusCode, text: String) -> CommandError {
+        let Self { node, key, admin_key_problem, .. } = self;
+        let text = match (status, key) {
+            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, Some(key)) => format!("{text} (the key came from {})", key.source),
+            (StatusCode::UNAUTHORIZED, None) => format!(
+                "{node} is locked and needs an access key: run `gossip-cdn login {node}`, or set GOSSIP_CDN_KEY=ID:SECRET and --node{}",
+                admin_key_problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default()
+            ),
+            _ => text,
+        };
+        CommandError::of_status(status, text)
     }
 
     /// Gets a path as JSON.
@@ -151,6 +218,19 @@ impl Client {
             CommandError::Failed(format!("cannot parse the response from {node} ({error}); is it a Gossip CDN node?"))
         })
     }
+}
+
+fn built<S, T>(connector: Connector<S>) -> awc::Client
+where
+    S: Service<ConnectInfo<Uri>, Response = Connection<Uri, T>, Error = ConnectError> + Clone + 'static,
+    T: ActixStream + Debug + 'static,
+{
+    awc::Client::builder()
+        .connector(connector.timeout(CONNECT).conn_keep_alive(KEEP_ALIVE))
+        .disable_timeout()
+        .disable_redirects()
+        .add_default_header((header::USER_AGENT, concat!("gossip-cdn/", env!("CARGO_PKG_VERSION"))))
+        .finish()
 }
 
 /// A path with a query of the values that are not `None`.
@@ -179,17 +259,6 @@ pub(crate) async fn collect(mut response: ClientResponse) -> Result<Bytes, Comma
         body.extend_from_slice(&bytes);
     }
     Ok(body.freeze())
-}
-
-/// The fault that an unsuccessful answer means.
-pub(crate) async fn refusal(response: ClientResponse) -> CommandError {
-    let status = response.status();
-    if let Some(elsewhere) = response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
-        let elsewhere = printable(&String::from_utf8_lossy(elsewhere.as_bytes()));
-        return CommandError::Failed(format!("the request was redirected to {elsewhere}; set --node to that server's base URL"));
-    }
-    let body = collect(response).await.unwrap_or_default();
-    CommandError::of_status(status, explain(status, &body))
 }
 
 /// The text of the problem in the body, or the bare status if there is none.
@@ -228,7 +297,7 @@ mod tests {
 
     #[actix_web::test]
     async fn what_is_no_node_is_named() {
-        let error = Client::new("http://a:1".parse().unwrap(), None).parse::<Value>(b"<html>").unwrap_err();
+        let error = Client::new("http://a:1".parse().unwrap()).parse::<Value>(b"<html>").unwrap_err();
         assert!(error.to_string().contains("is it a Gossip CDN node?"));
         assert_eq!(error.exit_code(), 1);
     }

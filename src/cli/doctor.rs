@@ -81,24 +81,13 @@ impl Finding {
 
 pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     let DoctorArgs { json, connection } = arguments;
-    let mut client = connection.client();
+    let mut client = connection.admin().await?;
     client.time_limit = TIMEOUT;
     let mut findings = Vec::new();
     let reached = reachable(&client, &mut findings).await;
     if reached {
         findings.push(ready(&client).await);
-        let status = client.json::<Value>("/status").await;
-        findings.push(version(status.as_ref()));
-        findings.push(disk(status.as_ref()));
-        findings.push(damage(status.as_ref()));
-        let placement: Value = client.json("/-/placement").await.unwrap_or_default();
-        findings.push(copies(&placement));
-        findings.extend(object_store(&placement["object_store"]));
-        let known = client.json::<Value>("/members").await;
-        findings.push(members(status.as_ref(), known.as_ref()));
-        findings.push(history(status.as_ref(), known.as_ref()));
-        findings.extend(bootstraps(status.as_ref()));
-        findings.extend(status.as_ref().ok().and_then(plain_tokens));
+        findings.extend(inspect(&client).await);
     }
     if json {
         let rows: Vec<_> = findings.iter().map(as_json).collect();
@@ -114,6 +103,23 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
         tally.add(CommandError::Failed(String::new()));
     }
     Ok(tally)
+}
+
+/// The checks that need a key on a locked node.
+async fn inspect(client: &Client) -> Vec<Finding> {
+    let status = client.json::<Value>("/status").await;
+    let status = status.as_ref();
+    if let Err(CommandError::Denied(why)) = status {
+        return vec![Finding::fault("access", why, "the remaining checks need a key with the read right on all buckets")];
+    }
+    let placement: Value = client.json("/-/placement").await.unwrap_or_default();
+    let known = client.json::<Value>("/members").await;
+    let mut findings = vec![version(status), disk(status), damage(status), copies(&placement)];
+    findings.extend(object_store(&placement["object_store"]));
+    findings.extend([members(status, known.as_ref()), history(status, known.as_ref())]);
+    findings.extend(bootstraps(status));
+    findings.extend([exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
+    findings
 }
 
 fn as_json(finding: &Finding) -> Value {
@@ -151,11 +157,22 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
     }
 }
 
-/// Warns if tokens have crossed a network unencrypted.
-fn plain_tokens(status: &Value) -> Option<Finding> {
-    let count = status["plain_tokens"].as_u64().filter(|count| *count > 0)?;
+/// Warns about an open node that other machines can reach.
+fn exposed(status: &Value) -> Option<Finding> {
+    let detail = "the node is open and accepts connections from other machines, so anyone who can reach it can read, write and delete";
+    let remedy = "listen on 127.0.0.1 only, or start a locked node with a new data folder: see docs/access.md";
+    (status["exposed"] == true).then(|| Finding::warning("access", detail, remedy))
+}
+
+/// Warns if secrets have crossed a network unencrypted.
+fn plain_keys(status: &Value) -> Option<Finding> {
+    let count = status["plain_keys"].as_u64().filter(|count| *count > 0)?;
     let remedy = "give the node a certificate, or put it behind a TLS proxy, and have clients use https://";
-    Some(Finding::warning("tokens", format!("tokens were sent over plain HTTP, where others can read them (requests: {count})"), remedy))
+    Some(Finding::warning(
+        "access",
+        format!("access keys were sent over plain HTTP, where others can read them (requests: {count})"),
+        remedy,
+    ))
 }
 
 /// Compares two clocks, both as time since 1970. A date in a header has whole seconds.
@@ -193,7 +210,7 @@ fn version(status: Result<&Value, &CommandError>) -> Finding {
             "upgrade the older one: some features do not work across versions",
         ),
         Ok(None) => Finding::unknown("version", "the node does not report its version"),
-        Err(error) => Finding::fault("version", error.to_string(), "check --node, and --token if the node needs one"),
+        Err(error) => Finding::fault("version", error.to_string(), "check that --node is the base URL of a Gossip CDN node"),
     }
 }
 

@@ -15,6 +15,7 @@ use awc::error::{ConnectError, SendRequestError};
 use awc::http::StatusCode;
 
 use super::address::NodeUrl;
+use super::connector::Unsafe;
 
 /// What stopped a command. The text is one or two sentences for a person; the variant is for programs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,6 +29,9 @@ pub(crate) enum CommandError {
     /// The node refused because of the state of the blob.
     #[error("{0}")]
     Conflict(String),
+    /// The node requires a key, or another key.
+    #[error("{0}")]
+    Denied(String),
     /// No node answered.
     #[error("{0}")]
     Unreachable(String),
@@ -43,7 +47,7 @@ impl CommandError {
     pub(crate) fn exit_code(&self) -> i32 {
         match self {
             Self::ReaderGone => 0,
-            Self::Failed(_) => 1,
+            Self::Failed(_) | Self::Denied(_) => 1,
             Self::Usage(_) => 2,
             Self::NotFound(_) => 3,
             Self::Conflict(_) => 4,
@@ -56,7 +60,7 @@ impl CommandError {
         match status {
             StatusCode::NOT_FOUND | StatusCode::GONE => Self::NotFound(text),
             StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Self::Conflict(text),
-            StatusCode::UNAUTHORIZED => Self::Failed(format!("{text} (give the token with --token or GOSSIP_CDN_TOKEN)")),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Denied(text),
             _ => Self::Failed(text),
         }
     }
@@ -68,6 +72,11 @@ impl CommandError {
         }
         if let SendRequestError::Body(body) = error {
             return Self::Failed(body.to_string());
+        }
+        if let SendRequestError::Connect(ConnectError::Io(why)) = error
+            && why.get_ref().is_some_and(|why| why.is::<Unsafe>())
+        {
+            return Self::Unreachable(format!("the key was not sent to {node}: {why}"));
         }
         if let SendRequestError::Connect(ConnectError::Io(why)) = error
             && why.get_ref().is_some_and(|why| why.is::<rustls::Error>())

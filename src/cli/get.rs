@@ -98,7 +98,7 @@ enum Destination {
 pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     let GetArgs { blobs, output, from, connection } = arguments;
     let destination = destination(output, blobs.len())?;
-    let client = connection.client();
+    let client = connection.reader(&blobs, &from).await?;
     let mut tally = Tally::default();
     let get = async |name| {
         let blob = &client.resolve(name).await?;

@@ -1,24 +1,29 @@
 //! The client subcommands of `gossip-cdn`, such as `put`, `get` and `doctor`.
 //!
-//! They use only the public routes of a node, and do nothing that curl could not do. Results go to standard output;
-//! notes and progress bars go to standard error.
+//! They use only the documented routes of a node. Results go to standard output; notes and progress bars go to
+//! standard error.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `address`, `client` | how nodes and blobs are named; HTTP to a node |
+//! | `credentials`, `login`, `connector` | which key is sent, saved keys, and the connections that may carry a key |
 //! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists and buckets |
 //! | `network`, `doctor`, `placement`, `scrub` | members, diagnosis, replication settings, checking all payloads |
-//! | `owners`, `tokens` | invitations, expulsions, tokens and shared links |
+//! | `owners`, `access_keys`, `shares` | invitations, expulsions, access keys and shared links |
 //! | `messages` | the message history |
 //! | `screen`, `error` | output, and exit codes |
 
+mod access_keys;
 mod address;
 mod bucket;
 mod client;
+mod connector;
+mod credentials;
 mod doctor;
 mod error;
 mod get;
 mod list;
+mod login;
 mod messages;
 mod network;
 mod owners;
@@ -26,11 +31,11 @@ mod placement;
 mod put;
 mod screen;
 mod scrub;
-mod tokens;
+mod shares;
 
 use address::NodeUrl;
-use clap::{Args, Subcommand};
-use client::Client;
+use clap::Subcommand;
+use credentials::Connection;
 use error::{CommandError, Tally};
 use screen::Screen;
 
@@ -93,23 +98,28 @@ pub enum ClientCommand {
     #[command(after_help = "Example: gossip-cdn invite --nodes 5 --for 7d\n         gossip-cdn invite --owner ada")]
     Invite(owners::InviteArgs),
     /// Permanently expel nodes, or a guest owner and all its nodes, from a closed network
+    ///
+    /// An expelled node knows its owner's secrets. So expelling one of your own nodes invalidates all your issued keys, and
+    /// you must then change the root key on all remaining nodes.
     #[command(after_help = "Example: gossip-cdn expel 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Expel(owners::ExpelArgs),
-    /// Back up the owner key, which is needed to invite and expel nodes
-    #[command(after_help = "Example: gossip-cdn key backup > owner.key")]
-    Key(owners::KeyArgs),
-    /// Create and print a token for a client of your closed network
-    #[command(after_help = "Example: gossip-cdn token --may read,write --for 30d --bytes 10G --name laptop")]
-    Token(tokens::TokenArgs),
-    /// List the tokens that your nodes have issued
-    #[command(after_help = "Example: gossip-cdn tokens")]
-    Tokens(tokens::TokensArgs),
-    /// Revoke tokens on all your nodes
-    #[command(after_help = "Example: gossip-cdn revoke 5f0a9fa17c1c8d6e")]
-    Revoke(tokens::RevokeArgs),
-    /// Print a temporary link that opens a blob without a token
-    #[command(after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 7d")]
-    Share(tokens::ShareArgs),
+    /// Issue, list and revoke access keys, and back up the owner key
+    #[command(after_help = "Example: gossip-cdn key create shop --bucket shop\n         gossip-cdn key backup > owner.key")]
+    Key(access_keys::KeyArgs),
+    /// Save an access key for a node, and make that node the default; reads the key from the terminal or standard input
+    #[command(after_help = "Example: gossip-cdn login https://files.example.org")]
+    Login(login::LoginArgs),
+    /// Remove a saved access key from this machine
+    #[command(after_help = "Example: gossip-cdn logout")]
+    Logout(login::LogoutArgs),
+    /// Print a temporary link that opens a blob, a file or a folder without a key
+    #[command(
+        after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 --for 24h\n         gossip-cdn share photos/2026/"
+    )]
+    Share(shares::ShareArgs),
+    /// Revoke a shared link on all your nodes
+    #[command(after_help = "Example: gossip-cdn unshare 'https://files.example.org/photos/2026/?share=TOKEN'")]
+    Unshare(shares::UnshareArgs),
     /// Verify all data stored on a node, and repair damaged files from other nodes
     #[command(after_help = "Example: gossip-cdn scrub --node http://127.0.0.1:7702")]
     Scrub(scrub::ScrubArgs),
@@ -122,18 +132,6 @@ pub enum ClientCommand {
     /// Diagnose a node, and suggest a fix for each problem
     #[command(after_help = "Example: gossip-cdn doctor --node http://127.0.0.1:7702")]
     Doctor(doctor::DoctorArgs),
-}
-
-/// The node to connect to.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Connection")]
-struct Connection {
-    /// Base URL of the node to connect to
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE", default_value = "http://127.0.0.1:7701")]
-    node: NodeUrl,
-    /// Access token: the output of `gossip-cdn token`, or the content of the node's admin-token or --write-token file
-    #[arg(long, value_name = "TOKEN", env = "GOSSIP_CDN_TOKEN", hide_env_values = true)]
-    token: Option<String>,
 }
 
 /// Runs a client's command and returns the exit code. Call it in an actix system.
@@ -155,14 +153,14 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Forget(arguments) => network::forget(&screen, arguments).await,
         ClientCommand::Invite(arguments) => owners::invite(&screen, arguments).await,
         ClientCommand::Expel(arguments) => owners::expel(&screen, arguments).await,
-        ClientCommand::Key(arguments) => owners::key(&screen, arguments).await,
+        ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
         ClientCommand::Settings(arguments) => placement::settings(&screen, arguments).await,
         ClientCommand::Drain(arguments) => placement::drain(&screen, arguments).await,
         ClientCommand::Scrub(arguments) => scrub::run(&screen, arguments).await,
-        ClientCommand::Token(arguments) => tokens::issue(&screen, arguments).await,
-        ClientCommand::Tokens(arguments) => tokens::list(&screen, arguments).await,
-        ClientCommand::Revoke(arguments) => tokens::revoke(&screen, arguments).await,
-        ClientCommand::Share(arguments) => tokens::share(&screen, arguments).await,
+        ClientCommand::Login(arguments) => login::login(&screen, arguments).await,
+        ClientCommand::Logout(arguments) => login::logout(&screen, arguments),
+        ClientCommand::Share(arguments) => shares::share(&screen, arguments).await,
+        ClientCommand::Unshare(arguments) => shares::unshare(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
     };
     match outcome {
@@ -173,17 +171,6 @@ pub async fn run(command: ClientCommand) -> i32 {
             }
             error.exit_code()
         }
-    }
-}
-
-impl Connection {
-    fn client(self) -> Client {
-        Client::new(self.node, self.token)
-    }
-
-    /// A client for a command that needs the admin right.
-    async fn admin(self) -> Client {
-        self.client().with_admin_token().await
     }
 }
 

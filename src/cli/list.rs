@@ -79,7 +79,7 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
     if name.is_some() && order.as_ref().is_some_and(|order| order != "name") {
         return Err(CommandError::Usage("--name always sorts by name: omit --order".into()));
     }
-    let client = connection.client();
+    let client = connection.client().await?;
     let order = order.unwrap_or_else(|| if name.is_some() { "name" } else { "newest" }.into());
     let limit = if all { Some(PAGE) } else { limit };
     let mut printed = 0;
@@ -142,7 +142,7 @@ pub(super) fn size_of(blob: &Value) -> String {
 }
 
 pub(crate) async fn rm(screen: &Screen, arguments: RmArgs) -> Outcome {
-    let (client, mut ids) = (arguments.connection.client(), Vec::new());
+    let (client, mut ids) = (arguments.connection.client().await?, Vec::new());
     for name in &arguments.blobs {
         ids.push(client.resolve(name).await?.id);
     }
@@ -167,7 +167,7 @@ pub(crate) async fn delete(screen: &Screen, client: &Client, folder: &str, ids: 
 
 pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let BlobArgs { blob, json, connection } = arguments;
-    let client = connection.client();
+    let client = connection.reader(std::slice::from_ref(&blob), &[]).await?;
     let blob = client.resolve(&blob).await?;
     let listing: Value = client.of(&blob).json(&format!("/blobs/{}/versions", blob.id)).await?;
     if json {
@@ -185,7 +185,7 @@ pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
 
 pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
     let BlobArgs { blob, json, connection } = arguments;
-    let client = connection.client();
+    let client = connection.reader(std::slice::from_ref(&blob), &[]).await?;
     let blob = client.resolve(&blob).await?;
     let found: Value = client.of(&blob).json(&format!("/blobs/{}/holders", blob.id)).await?;
     if json {

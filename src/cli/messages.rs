@@ -88,7 +88,7 @@ struct MessagePage {
 pub(crate) async fn say(screen: &Screen, arguments: SayArgs) -> Outcome {
     let SayArgs { text, ordered, wait, media_type, json, connection } = arguments;
     let wait = wait.or(ordered.then_some(WAIT));
-    let mut client = connection.client();
+    let mut client = connection.client().await?;
     client.time_limit += Duration::try_from_secs_f64(wait.unwrap_or_default()).unwrap_or_default();
     let body = if text == "-" { standard_input()? } else { text.into_bytes() };
     let query = [
@@ -117,7 +117,7 @@ fn standard_input() -> Result<Vec<u8>, CommandError> {
 
 pub(crate) async fn history(screen: &Screen, arguments: HistoryArgs) -> Outcome {
     let HistoryArgs { follow, mut after, pending, json, connection } = arguments;
-    let client = connection.client();
+    let client = connection.client().await?;
     loop {
         let query = [("limit", Some(PAGE.to_string())), ("status", pending.then(|| "pending".into())), ("after", after.clone())];
         let page: MessagePage = client.json(&with_query("/messages", &query)).await?;
@@ -184,7 +184,7 @@ fn show(screen: &Screen, message: &Value, json: bool) -> Result<(), CommandError
 }
 
 pub(crate) async fn adopt(_: &Screen, arguments: AdoptArgs) -> Outcome {
-    let client = arguments.connection.admin().await;
+    let client = arguments.connection.admin().await?;
     let mut attempts = 0..MEETING;
     loop {
         let adopted = client.success(client.write(Method::PUT, &format!("/messages/history/{}", arguments.history)).send()).await;

@@ -69,7 +69,7 @@ pub struct ForgetArgs {
 }
 
 pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
-    let status: Value = arguments.connection.client().json("/status").await?;
+    let status: Value = arguments.connection.admin().await?.json("/status").await?;
     let mut rows = Vec::new();
     flatten("", &status, &mut rows);
     if !arguments.all {
@@ -96,7 +96,7 @@ fn flatten(name: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
 
 pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome {
     let MembersArgs { watch, json, connection } = arguments;
-    let client = connection.client();
+    let client = connection.admin().await?;
     let mut every = tokio::time::interval(WATCH);
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut reached = false;
@@ -119,7 +119,7 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
 }
 
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
-    delete(screen, &arguments.connection.admin().await, "/members", arguments.members.iter()).await
+    delete(screen, &arguments.connection.admin().await?, "/members", arguments.members.iter()).await
 }
 
 fn rows(found: &Value) -> String {

@@ -1,10 +1,11 @@
-//! The commands that control who belongs to a closed (invitation-only) network: `invite`, `expel` and `key`.
+//! The commands that control who belongs to a closed (invitation-only) network: `invite`, `expel` and
+//! `key backup`.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use awc::http::Method;
-use clap::{Args, Subcommand};
+use clap::Args;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::time::Span;
@@ -44,19 +45,6 @@ pub struct ExpelArgs {
     connection: Connection,
 }
 
-/// Arguments of `key`.
-#[derive(Debug, Args)]
-pub struct KeyArgs {
-    #[command(subcommand)]
-    command: KeyCommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum KeyCommand {
-    /// Print the owner key as one line; to restore it, pass that line to --join on a node
-    Backup(Connection),
-}
-
 #[derive(Debug, Clone)]
 enum Expelled {
     Node(NodeId),
@@ -87,7 +75,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
-    let answer = connection.admin().await.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    let answer = connection.admin().await?.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
     screen.note(&format!(
         "Run this command on {place} before {}, adding --listen and --data. A node that has joined stays a member until \
@@ -98,14 +86,16 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
 }
 
 pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
-    let client = arguments.connection.admin().await;
+    let client = arguments.connection.admin().await?;
     for expelled in &arguments.expelled {
         let (path, done) = match expelled {
             Expelled::Node(id) => (
                 format!("/members/{id}/expel"),
                 format!(
-                    "{id} is expelled. Its invitation, the tokens and links that it created, and all key pairs of its owner are \
-                        revoked. It still has its copies of blobs, and may still have the --write-token or its owner's key."
+                    "{id} is expelled. Its invitation and the shared links that it signed are revoked, but it still has its copies of \
+                     blobs. If it was one of your own nodes, it knows your secrets:\n\
+                     - All your issued keys are now invalid. Replace them with `gossip-cdn key create`.\n\
+                     - A root key still works. If your nodes have one, change it on all of them now, and restart them."
                 ),
             ),
             Expelled::Guest(name) => {
@@ -126,9 +116,8 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
     Ok(Tally::default())
 }
 
-pub(crate) async fn key(screen: &Screen, arguments: KeyArgs) -> Outcome {
-    let KeyCommand::Backup(connection) = arguments.command;
-    screen.line(&text_of(&connection.admin().await.change(Method::POST, "/key/backup").await?, "key"))?;
+pub(crate) async fn back_up(screen: &Screen, connection: Connection) -> Outcome {
+    screen.line(&text_of(&connection.admin().await?.change(Method::POST, "/key/backup").await?, "key"))?;
     screen.note(
         "Keep this key secret, and store it away from this machine. It never expires. To restore it, save it in a \
          file and start a node with `--join FILE`. The backup lists the current members. Make a new one when they change.",

@@ -60,7 +60,7 @@ fn number(value: &Value, name: &str) -> u64 {
 }
 
 pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, json, connection }: SettingsArgs) -> Outcome {
-    let client = connection.admin().await;
+    let client = connection.admin().await?;
     let shown = if changes.is_empty() { client.json("/-/placement").await? } else { change(&client, &changes).await? };
     let away = humantime::format_duration(Duration::from_secs(number(&shown, "away")));
     screen.line(&if json { shown.to_string() } else { format!("copies={}\naway={away}", text_of(&shown, "copies")) })?;
@@ -68,7 +68,7 @@ pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, json, conn
 }
 
 pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: DrainArgs) -> Outcome {
-    let client = connection.admin().await;
+    let client = connection.admin().await?;
     let mut shown = change(&client, &[("drain", Some((!undo).to_string()))]).await?;
     if undo {
         return Ok(Tally::default());

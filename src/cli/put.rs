@@ -63,8 +63,8 @@ pub struct PutArgs {
     /// and only changed files are sent
     #[arg(long, value_name = "BUCKET[/FOLDER]", conflicts_with = "json")]
     to: Option<KeyRef>,
-    /// Allow anyone to read and list the whole bucket
-    #[arg(long, requires = "to")]
+    /// Allow anyone to read the new blobs, or with --to all files in that folder of the bucket
+    #[arg(long)]
     public: bool,
     /// Wait until this many nodes have a durable copy of each blob
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -102,6 +102,8 @@ struct UploadSource {
 #[derive(Deserialize)]
 struct Stored {
     url: String,
+    /// When `url` expires, if it is a shared link.
+    until: Option<String>,
     blake3: ContentHash,
     /// On how many nodes it is durable, if copies were requested.
     copies: Option<u64>,
@@ -124,9 +126,10 @@ struct Done {
     raw: Value,
 }
 
-/// The folder that uploads go to, the copies that they ask for, and the seconds to wait for them.
+/// The folder that uploads go to, whether they become public, the copies that they ask for, and the seconds to wait for them.
 struct UploadOrder {
     to: Option<KeyRef>,
+    is_public: bool,
     copies: Option<u64>,
     timeout: u64,
 }
@@ -142,8 +145,8 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
     for path in paths.iter().filter(|path| !is_standard_input(path)) {
         std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
     }
-    let client = connection.client();
-    let order = UploadOrder { to, copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
+    let client = connection.client().await?;
+    let order = UploadOrder { to, is_public: public, copies, timeout: timeout.unwrap_or(COPIES_TIMEOUT) };
     let hidden_ones = Cell::new(0);
     let wanted = |entry: &DirEntry| {
         let (kind, is_hidden) = (entry.file_type(), !hidden && is_hidden(entry));
@@ -161,7 +164,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         None => upload_each(screen, &client, &order, sources, json).await?,
         Some(to) => {
             let (sources, is_one_file) = (sources.collect::<Result<_, _>>()?, paths.len() == 1 && !paths[0].is_dir());
-            FolderUpload { to, sources, is_one_file, publishes: public }.run(screen, &client, &order).await?
+            FolderUpload { to, sources, is_one_file }.run(screen, &client, &order).await?
         }
     };
     if hidden_ones.get() > 0 {
@@ -182,7 +185,7 @@ async fn upload_each(
     let reachable = Cell::new(true);
     let sources = sources.take_while(|_| reachable.get());
     let mut uploads = stream::iter(sources).map(|source| upload_one(screen, client, order, source)).buffered(AT_ONCE);
-    let mut tally = Tally::default();
+    let (mut tally, mut expiry) = (Tally::default(), None);
     while let Some(done) = uploads.next().await {
         match done {
             Ok(Done { path, stored, raw }) => {
@@ -192,6 +195,7 @@ async fn upload_each(
                     Some(path) if is_watched() => screen.line(&format!("{link}  {}", printable(&path)))?,
                     Some(_) | None => screen.line(&link)?,
                 }
+                expiry = expiry.or_else(|| stored.until.clone());
                 if let Some(missing) = stored.lacks_copies(order) {
                     screen.note(&missing.to_string());
                     tally.add(missing);
@@ -203,6 +207,13 @@ async fn upload_each(
                 tally.add(error);
             }
         }
+    }
+    if let Some(until) = expiry {
+        screen.note(&format!(
+            "the upload is private, and its link expires at {}; `gossip-cdn share` prints a new link, and `put --public` one that \
+             does not expire",
+            printable(&until)
+        ));
     }
     Ok(tally)
 }
@@ -302,6 +313,7 @@ async fn send(
     };
     let query = [
         ("name", source.name.clone()),
+        ("public", (order.is_public && order.to.is_none()).then(|| "true".to_owned())),
         ("copies", order.copies.map(|copies| copies.to_string())),
         ("timeout", order.copies.map(|_| order.timeout.to_string())),
     ];
@@ -328,8 +340,8 @@ async fn send(
 fn of_upload(node: &NodeUrl, sent: u64, error: &SendRequestError) -> CommandError {
     if sent > 0 && matches!(error, SendRequestError::Send(_) | SendRequestError::Response(_)) {
         return CommandError::Failed(format!(
-            "{node} aborted the upload ({error}): the file may be larger than its --max-blob, its disk may be full, or --token may be \
-             missing; see `gossip-cdn doctor` and the node's log"
+            "{node} aborted the upload ({error}): the file may be larger than its --max-blob, its disk may be full, or the access key \
+             may be missing or lack the right; see `gossip-cdn doctor` and the node's log"
         ));
     }
     CommandError::of_send(node, error)
@@ -368,7 +380,7 @@ async fn finish(
     response: ClientResponse,
 ) -> Result<Done, CommandError> {
     if !response.status().is_success() {
-        return Err(client::refusal(response).await);
+        return Err(client.refusal(response).await);
     }
     let body = client::collect(response)
         .await

@@ -28,7 +28,7 @@ pub struct ScrubArgs {
 
 pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let ScrubArgs { json, connection } = arguments;
-    let client = connection.admin().await;
+    let client = connection.admin().await?;
     client.success(client.write(Method::POST, "/scrub").send()).await?;
     let mut status = ended(screen, &client).await?;
     for _ in 0..REPLACED_WITHIN {

@@ -14,7 +14,7 @@ mod remote_tier;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -24,15 +24,16 @@ pub use flags::NodeArgs;
 use flags::read_file;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
 use gossip_cdn_protocol::model::admission::{self, Invitation};
+use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
 use gossip_cdn_protocol::model::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::model::object;
 use gossip_cdn_schema::size::Size;
-use gossip_cdn_server::admin_token::AdminToken;
+use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
-use gossip_cdn_service::auth::NO_SECRET;
-use gossip_cdn_service::{Audience, Settings};
+use gossip_cdn_service::Settings;
+use gossip_cdn_service::auth::{DEMO_SECRET, RootKey};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 pub use lan::LanSetting;
 use rustls::pki_types::DnsName;
@@ -78,23 +79,6 @@ const CLIENT_RATE_MOST: Size = Size(1 << 20);
 #[error("{0}")]
 pub struct ConfigError(String);
 
-/// A string that must stay secret; `Debug` hides it.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    /// The string itself.
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
-    }
-}
-
 /// The configuration of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
@@ -132,16 +116,14 @@ pub struct NodeConfig {
     pub sites: BTreeMap<String, String>,
     /// Other origins whose pages may write here.
     pub allow_origin: Vec<String>,
-    /// The token that clients must send to write; if `None`, anybody may write.
-    pub write_token: Option<Secret>,
     /// An access key and its secret, with which clients may read, write and delete.
-    pub key_pair: Option<(String, Secret)>,
+    pub root_key: Option<RootKey>,
     /// A bucket that S3 clients need not create.
     pub bucket: Option<String>,
-    /// What clients without a token get in a closed network.
-    pub audience: Audience,
+    /// Whether a new blob outside buckets is public unless its upload says otherwise.
+    pub public_blobs: bool,
     /// Whether the node takes tokens that come by plain HTTP from public addresses.
-    pub plain_tokens: bool,
+    pub plain_keys: bool,
     /// Why the node takes a new key, if it does.
     pub new_key: Option<NewKey>,
     /// Largest blob taken, in bytes.
@@ -223,11 +205,10 @@ impl NodeConfig {
             hosts,
             sites,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
-            write_token: flags.write_token.or(file.write_token).as_deref().map(read_token).transpose()?,
-            key_pair: key_pair(own(flags.s3_key, "s3_key").or(file.s3_key), own(flags.s3_secret, "s3_secret").or(file.s3_secret))?,
+            root_key: key_pair(own(flags.s3_key, "s3_key").or(file.s3_key), own(flags.s3_secret, "s3_secret").or(file.s3_secret))?,
             bucket: flags.s3_bucket.or(file.s3_bucket).filter(|name| !name.is_empty()),
-            audience: audience(flags.private || file.private, flags.open_clients || file.open_clients)?,
-            plain_tokens: flags.plain_tokens || file.plain_tokens,
+            public_blobs: flags.public_blobs || file.public_blobs,
+            plain_keys: flags.plain_keys || file.plain_keys,
             new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
@@ -303,32 +284,23 @@ impl NodeConfig {
     /// A warning for the operator about what anybody who reaches this machine over a network can do. `closed`: the node
     /// belongs to a closed network.
     pub fn exposure(&self, closed: bool) -> Option<&'static str> {
-        match (self.listen.ip().is_loopback(), self.write_token.is_some() || self.key_pair.is_some()) {
-            (true, _) => None,
-            (false, is_guarded) if closed && (is_guarded || self.audience != Audience::Everybody) => None,
-            (false, false) => Some("anybody who can reach this node can write and delete blobs: set --write-token, or listen on 127.0.0.1"),
-            (false, true) => Some(
-                "clients need a credential to write, but any node that can reach this address can join and write: \
-                 create a closed network (--closed), or restrict access with a firewall",
-            ),
-        }
+        (!closed && !self.listen.ip().is_loopback()).then_some("anybody who reaches this address can read, write and delete")
     }
 
     /// The settings of the public routes. `advertised` is the base URL under which other nodes reach this one;
     /// `closed`: it belongs to a closed network.
-    pub fn http_settings(&self, advertised: &str, closed: bool, admin_token: AdminToken) -> Settings {
+    pub fn http_settings(&self, advertised: &str, closed: bool, admin_key: Option<AdminKey>) -> Settings {
         Settings {
             address: advertised.into(),
             public_url: self.public_url.clone(),
             cluster: self.cluster.clone(),
             limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
-            admin_token,
-            write_token: self.write_token.as_ref().map(|token| token.reveal().into()),
-            closed,
-            audience: self.audience,
-            key_pair: self.key_pair.as_ref().map(|(key, secret)| (key.clone(), secret.reveal().into())),
+            admin_key,
+            is_locked: closed,
+            public_blobs: self.public_blobs,
+            root_key: self.root_key.clone(),
             bucket: self.bucket.clone(),
-            plain_tokens: self.plain_tokens,
+            plain_keys: self.plain_keys,
             client_timeout: self.client_timeout,
             sites: self.sites.clone(),
         }
@@ -356,24 +328,15 @@ impl BootstrapConfig {
     }
 }
 
-fn key_pair(key: Option<String>, secret: Option<String>) -> Result<Option<(String, Secret)>, ConfigError> {
+fn key_pair(key: Option<String>, secret: Option<String>) -> Result<Option<RootKey>, ConfigError> {
     match [key, secret].map(|text| text.filter(|text| !text.is_empty())) {
         [None, None] => Ok(None),
         // Somebody tried the demo in this shell. Everybody knows that secret, so it must not give rights.
-        [Some(_), Some(secret)] if secret == NO_SECRET => Ok(None),
-        [Some(key), Some(secret)] => Ok(Some((key, Secret(secret)))),
+        [Some(_), Some(secret)] if secret == DEMO_SECRET => Ok(None),
+        [Some(key), Some(secret)] => Ok(Some(RootKey { id: key, secret: Secret::new(secret) })),
         _ => Err(ConfigError(
             "--s3-key (AWS_ACCESS_KEY_ID) and --s3-secret (AWS_SECRET_ACCESS_KEY) must be used together: give both, or neither".into(),
         )),
-    }
-}
-
-fn audience(private: bool, open_clients: bool) -> Result<Audience, ConfigError> {
-    match (private, open_clients) {
-        (true, true) => Err(ConfigError("--private and --open-clients contradict each other: use only one of them".into())),
-        (true, false) => Ok(Audience::Private),
-        (false, true) => Ok(Audience::Everybody),
-        (false, false) => Ok(Audience::Links),
     }
 }
 
@@ -448,22 +411,6 @@ fn within<T: PartialOrd + Copy + fmt::Display>(flag: &str, value: T, least: T, m
         return Ok(value);
     }
     Err(ConfigError(format!("{flag} is {value} but must be between {least} and {most}: change it")))
-}
-
-/// Reads the token from a file of one line. It is not a flag, because other users can read the arguments of a process.
-fn read_token(path: &Path) -> Result<Secret, ConfigError> {
-    let bad = |what: &str| {
-        ConfigError(format!("--write-token {}: {what}; the file must contain one line of visible ASCII characters", path.display()))
-    };
-    let text = std::fs::read_to_string(path).map_err(|error: io::Error| bad(&error.to_string()))?;
-    let token = text.trim();
-    if token.is_empty() {
-        return Err(bad("there is no token in the file"));
-    }
-    if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(bad("the token contains characters that are not allowed in an HTTP header"));
-    }
-    Ok(Secret(token.into()))
 }
 
 #[cfg(test)]
@@ -593,7 +540,6 @@ mod tests {
             ("--host a=one --host A=two", "--host"),
             ("--host a=site --advertise http://a:1", "--host"),
             ("--allow-origin example.org", "--allow-origin"),
-            ("--write-token /nowhere/token", "--write-token"),
             ("--config /nowhere/file", "--config"),
             ("--listen 7701", "--listen"),
             ("--reserve lots", "--reserve"),
@@ -627,26 +573,6 @@ mod tests {
             "{error}"
         );
         assert!(with_file("max_blob = \"much\"", "").unwrap_err().contains("line 1"));
-    }
-
-    #[test]
-    fn a_token_is_read_and_never_shown() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("token");
-        let read = |text: &str| {
-            std::fs::write(&path, text).unwrap();
-            resolve(&format!("--listen 0.0.0.0:1 --write-token {}", path.display()))
-        };
-        let config = read("hunter2\n").unwrap();
-        assert_eq!(
-            config.http_settings("http://a:1", false, AdminToken::new(Path::new("."), config.listen).unwrap()).write_token.as_deref(),
-            Some("hunter2")
-        );
-        assert!(!format!("{config:?}").contains("hunter2"));
-        assert!(config.exposure(false).is_some_and(|exposure| exposure.contains("any node")) && config.exposure(true).is_none());
-        assert!(resolve("--listen 0.0.0.0:1").unwrap().exposure(false).is_some_and(|exposure| exposure.contains("--write-token")));
-        assert_eq!(resolve("").unwrap().exposure(false), None);
-        assert!(read("\n").is_err() && read("two words").is_err() && read("é").is_err());
     }
 
     #[test]

@@ -36,7 +36,7 @@ use gossip_cdn_runtime::driver::{self, Driver, Handle};
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
 use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key, public_invitation};
-use gossip_cdn_server::admin_token::AdminToken;
+use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::clock::{self, Clock};
 use gossip_cdn_server::endpoints::Ready;
@@ -44,7 +44,7 @@ use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
-use gossip_cdn_service::{Audience, Service, Settings, jobs};
+use gossip_cdn_service::{Service, Settings, jobs};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
 use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
@@ -254,13 +254,6 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
     let (store, writer) = open(&config, dir.clone()).await?;
     check_credentials(&config, &store.identity())?;
-    if config.audience == Audience::Private && store.identity().node_credentials.is_none() {
-        return Err(StartError::Config(
-            "--private requires a closed network, because anybody can join an open one: add \
-             --closed or --join"
-                .into(),
-        ));
-    }
     if let Some(exposure) = config.exposure(store.identity().node_credentials.is_some()) {
         tracing::warn!(%address, "{exposure}");
     }
@@ -291,7 +284,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
-    let settings = config.http_settings(&advertised, store.identity().node_credentials.is_some(), admin_token(&dir, address)?);
+    let settings = config.http_settings(&advertised, store.identity().node_credentials.is_some(), admin_key(&dir, &store.identity()));
     let (server, streams) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
     if let Some(renewer) = renewer {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
@@ -300,16 +293,16 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     Ok(RunningNode { id, address, server, streams, driver: handle, ended, tasks, arbiters, store, writer })
 }
 
-/// Makes this start's admin token. A node whose disk is full starts without the file, because it can still serve reads.
-fn admin_token(dir: &Path, address: SocketAddr) -> std::io::Result<AdminToken> {
-    let token = AdminToken::new(dir, address)?;
-    match token.write() {
-        Ok(()) => tracing::info!(file = %token.file().display(), "wrote the admin token"),
-        Err(error) => {
-            tracing::warn!(file = %token.file().display(), "cannot write the admin token: {error}; fix the disk and restart the node")
-        }
+/// The admin key of a locked node. A node whose disk is full starts without one, because it can still serve reads.
+fn admin_key(dir: &Path, identity: &Identity) -> Option<AdminKey> {
+    let current = identity.clone().credentials()?.key.public();
+    let found = AdminKey::load_or_create(dir, NodeId::from_public_key(&current.0));
+    let (key, is_new) =
+        found.inspect_err(|error| tracing::warn!("cannot write the admin key: {error}; fix the disk and restart the node")).ok()?;
+    if is_new {
+        tracing::info!(file = %key.file.display(), "wrote the admin key; the command line on this machine finds it automatically");
     }
-    Ok(token)
+    Some(key)
 }
 
 fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> Result<Lan, StartError> {

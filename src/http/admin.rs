@@ -1,6 +1,7 @@
 //! HTTP routes for operators: monitoring, membership, access tokens, replica placement and integrity checks.
 
-pub(crate) mod admin_token;
+pub(crate) mod access_keys;
+pub(crate) mod admin_key;
 pub(crate) mod events;
 pub(crate) mod invitations;
 pub(crate) mod members;
@@ -9,4 +10,3 @@ pub(crate) mod network;
 pub(crate) mod placement;
 pub(crate) mod scrub;
 pub(crate) mod status;
-pub(crate) mod tokens;

@@ -1,125 +1,145 @@
-//! Authentication and authorization of HTTP requests. This module extracts the credential and the requested resource,
-//! and [`gossip_cdn_service::auth`] decides whether to allow the request.
+//! Connects the HTTP routes to [`gossip_cdn_service::auth`].
 //!
-//! 1. [`admit`] runs before every route. It authenticates the client and authorizes every read, except on the public
-//!    routes in [`OPEN`]. A new read route is therefore protected by default.
-//! 2. A route that modifies data takes [`MayWrite`], [`MayDelete`] or [`MayAdmin`] as its first argument. These
-//!    extractors check the client's rights before the request body is read.
-//! 3. Routes receive the client's identity (the principal) and the parsed path, but no precomputed permissions. Every
-//!    access check calls [`Service::authorize`].
-//! 4. Other nodes of the network may read `/status` without a token. They authenticate with their node key.
+//! 1. [`admit`] runs before every route. It parses the path once, and finds out who sent the request.
+//! 2. Every route declares the right that it needs with an extractor from [`may`], as its first argument. The extractor
+//!    authorizes the request before its body is read, and gives the route the parsed resource.
+//! 3. The check fails closed. If a route succeeds although no extractor has authorized the request, [`finish`] replaces
+//!    the response with an error. A client without a key cannot reach any route that changes something.
 
 mod exposure;
+pub(crate) mod may;
 mod watched;
 
-use std::future::{Ready, ready};
+use std::borrow::Cow;
 
-use actix_web::dev::Payload;
-use actix_web::http::Method;
-use actix_web::http::header::{self, HeaderMap};
-use actix_web::web::{Data, Query};
-use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
+use actix_web::http::StatusCode;
+use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use actix_web::web::Data;
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::{Invalid, Right, Share};
-use gossip_cdn_runtime::gossip;
-use gossip_cdn_schema::links::is_opened_by_link;
+use gossip_cdn_protocol::model::grant::link;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_server::transport::Transport;
-use gossip_cdn_service::auth::{Credential, Denial, Exposure, Principal, Resource};
+use gossip_cdn_service::auth::{Exposure, Principal, Resource};
 use gossip_cdn_service::{Error, Service};
 
-pub(crate) use self::exposure::confine;
+use self::exposure::confine;
+use self::may::Target as _;
 pub(crate) use self::watched::Watched;
 use crate::buckets::keys::KeyPath;
-use crate::errors::HttpError;
+use crate::errors::problem;
 
-/// The paths that need no right: the empty web UI, health checks, and descriptions of the API.
-const OPEN: [&str; 5] = ["/", "/-/admin-token", "/healthz", "/openapi.json", "/readyz"];
-
-/// Proves that the client has a right on the key or blob in the path, or else on the node.
-pub(crate) struct May<const RIGHT: u8>;
-/// The read right on the node, which neither a link nor a public bucket gives.
-pub(crate) type MayRead = May<{ Right::Read as u8 }>;
-pub(crate) type MayWrite = May<{ Right::Write as u8 }>;
-pub(crate) type MayDelete = May<{ Right::Delete as u8 }>;
-pub(crate) type MayAdmin = May<{ Right::Admin as u8 }>;
-
-impl<const RIGHT: u8> FromRequest for May<RIGHT> {
-    type Error = HttpError;
-    type Future = Ready<Result<Self, HttpError>>;
-
-    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let right = [Right::Read, Right::Write, Right::Delete].into_iter().find(|right| *right as u8 == RIGHT).unwrap_or(Right::Admin);
-        let parsed = request.extensions();
-        let resource = if right == Right::Read { Resource::Node } else { resource(parsed.get(), parsed.get().copied()) };
-        let checked = service_of(request).and_then(|service| service.authorize(&principal(request), right, resource));
-        ready(checked.map(|_| Self).map_err(HttpError::from))
-    }
-}
+/// The routes that other crates define, and that need no right: health checks and the description of the API.
+const OPEN: [&str; 3] = ["/healthz", "/openapi.json", "/readyz"];
+/// The same for the files of the web UI, and for the routes of other nodes, which authenticate with their TLS keys.
+const OPEN_BELOW: [&str; 2] = ["/-/assets/", "/gossip/"];
 
 /// The service of the worker that handles a request.
 pub(crate) fn service_of(request: &HttpRequest) -> Result<&Data<Service>, Error> {
-    request.app_data().ok_or_else(|| Error::internal("the service is not registered with the application"))
+    request.app_data().ok_or_else(|| Error::internal("the request has no Service in its application data"))
 }
 
 /// The sender of a request that has passed [`admit`].
 pub(crate) fn principal(request: &HttpRequest) -> Principal {
-    request.extensions().get().copied().unwrap_or_default()
+    request.extensions().get().cloned().unwrap_or_default()
 }
 
-fn resource(key: Option<&KeyPath>, blob: Option<BlobId>) -> Resource<'_> {
-    key.map(|key| Resource::Key(key.owner, &key.bucket, &key.key)).or(blob.map(Resource::Blob)).unwrap_or(Resource::Node)
+/// Authenticates a request. Stores its principal, and the key or blob that its path names, for the extractors.
+pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<KeyPath>, blob: Option<BlobId>) -> Result<(), Error> {
+    let resource = key.as_ref().map(KeyPath::resource).or(blob.map(Resource::Blob));
+    let principal =
+        if service.settings.is_locked { Box::pin(authenticate(request, service, resource)).await? } else { Principal::Everybody };
+    let path = request.match_info().as_str();
+    if resource.is_none() && (OPEN.contains(&path) || OPEN_BELOW.iter().any(|start| path.starts_with(start))) {
+        allow(request, Exposure::Public);
+    } else if !request.method().is_safe() {
+        principal.require_key()?;
+    }
+    let mut extensions = request.extensions_mut();
+    extensions.insert(principal);
+    key.map(|key| extensions.insert(key));
+    blob.map(|blob| extensions.insert(blob));
+    Ok(())
 }
 
-/// Authenticates a request, and refuses a read that the client may not do. `key` and `blob` are what its path names.
-pub(crate) async fn admit(
-    request: &HttpRequest,
-    service: &Service,
-    key: Option<&KeyPath>,
-    blob: Option<BlobId>,
-) -> Result<Exposure, Error> {
-    let (path, resource) = (request.match_info().as_str(), resource(key, blob));
-    let is_read = [Method::GET, Method::HEAD].contains(request.method());
-    if let Some(blob) = blob.filter(|_| is_read && is_opened_by_link(path)) {
-        if service.settings.closed
-            && let Some(share) = share_of(request)?
-        {
-            return service.authorize(&service.authenticate_link(blob, share).await?, Right::Read, resource);
-        }
-        // The most frequent request needs no credential, so none is checked.
-        if !blob.is_of_key() && service.authorize(&Principal::Anonymous, Right::Read, resource).is_ok() {
-            return Ok(Exposure::Public);
-        }
+/// Checks that the client has the right on the resource, and notes who else may see the response.
+pub(crate) fn check(request: &HttpRequest, right: Right, resource: Resource<'_>) -> Result<(), Error> {
+    service_of(request)?.authorize(&principal(request), right, resource).map(|exposure| allow(request, exposure))
+}
+
+/// Notes that the request is authorized. After several checks, the strictest exposure applies.
+pub(crate) fn allow(request: &HttpRequest, exposure: Exposure) {
+    let mut extensions = request.extensions_mut();
+    let strictest = extensions.get_or_insert(exposure);
+    *strictest = exposure.max(*strictest);
+}
+
+/// Removes from a response whatever the client, a shared cache or another origin must not get.
+pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
+    let (status, exposure) = (response.status(), request.extensions().get::<Exposure>().copied());
+    match exposure {
+        Some(exposure) => confine(exposure, response.headers_mut()),
+        None if status.is_client_error() || status.is_server_error() => {}
+        None => *response = HttpResponse::from_error(problem(&Error::internal("the route declares no right"))),
     }
-    let principal = service.authenticate(credential(request.headers()), Transport::of(request)).await?;
-    request.extensions_mut().insert(principal);
-    let is_open = OPEN.contains(&path) || ["/-/assets/", "/gossip/"].iter().any(|start| path.starts_with(start));
-    if !is_read || is_open && key.is_none() {
-        return Ok(Exposure::Public);
+    if status == StatusCode::PRECONDITION_FAILED && !may_read_target(request) {
+        // The entity tag is the hash of the content.
+        response.headers_mut().remove(header::ETAG);
     }
-    match (service.authorize(&principal, Right::Read, resource), gossip::caller_of(request)) {
-        (Err(_), Some(node)) if path == "/status" && key.is_none() && service.driver.admits(node).await? => Ok(Exposure::Public),
-        (verdict, _) => verdict,
+    // Programs such as wget send their password only when challenged. A browser would open a dialog instead of the page.
+    let is_browser = || request.headers().get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+    if status == StatusCode::UNAUTHORIZED && !is_browser() {
+        response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"gossip-cdn\""));
     }
 }
 
-/// Parses `Authorization`: a bearer token, or HTTP Basic (RFC 7617). Other schemes may be meant for a proxy.
-fn credential(headers: &HeaderMap) -> Option<Credential<'_>> {
-    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+/// Whether the client may read the object or blob that the path names.
+pub(crate) fn may_read_target(request: &HttpRequest) -> bool {
+    let (key, blob) = (KeyPath::of(request).ok(), BlobId::of(request).ok());
+    let resource = key.as_ref().map(KeyPath::resource).or(blob.map(Resource::Blob)).unwrap_or(Resource::Node);
+    service_of(request).is_ok_and(|service| service.allows(&principal(request), Right::Read, resource))
+}
+
+/// The token in the query of a shared link.
+pub(crate) fn link_token(request: &HttpRequest) -> Option<&str> {
+    request.query_string().split('&').find_map(|pair| pair.strip_prefix(link::PARAMETER)?.strip_prefix('='))
+}
+
+/// The query that gives other URLs the rights of the request's shared link; `None` if the request used none.
+pub(crate) fn link_query(request: &HttpRequest) -> Option<String> {
+    link_token(request).filter(|_| matches!(principal(request), Principal::Link(_))).map(|token| format!("{}={token}", link::PARAMETER))
+}
+
+/// Finds out who sent a request to a locked node. A shared link counts if the client has no key that opens its target.
+async fn authenticate(request: &HttpRequest, service: &Service, resource: Option<Resource<'_>>) -> Result<Principal, Error> {
+    let mut principal = match credential(request.headers()).as_deref().map(|text| text.split_once(':').unwrap_or(("", text))) {
+        Some((id, secret)) => service.authenticate(id, secret, Transport::of(request).plain_from).await?,
+        None => Principal::Anonymous,
+    };
+    let Some(resource) = resource.filter(|_| request.method().is_safe()) else { return Ok(principal) };
+    if let Some(token) = link_token(request).filter(|_| !service.allows(&principal, Right::Read, resource)) {
+        principal = service.authenticate_link(token, resource).await?;
+    } else if let Resource::Blob(blob) = resource
+        && !blob.is_of_key()
+        && principal.require_key().is_err()
+    {
+        // Only the record tells whether a blob is public, and the record of a new blob may be on its way. For an
+        // object, whose GUID can be guessed, this wait would reveal whether it exists.
+        service.blobs.record(blob).await?;
+    }
+    Ok(principal)
+}
+
+/// The `ID:SECRET` in `Authorization`, as a bearer token or as HTTP Basic (RFC 7617). Other schemes are meant for a proxy.
+fn credential(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+    let (scheme, value) = str::from_utf8(headers.get(header::AUTHORIZATION)?.as_bytes()).ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(Credential::Token(value.trim()));
+        return Some(value.trim().into());
     }
     let pair = STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    let (user, password) = str::from_utf8(&pair).ok()?.split_once(':')?;
-    Some(Credential::Password(user.to_owned(), password.to_owned()))
-}
-
-/// The signature in the query of a shared link; `None` if the query has no expiry time.
-pub(crate) fn share_of(request: &HttpRequest) -> Result<Option<Share>, Denial> {
-    let query = request.query_string();
-    let read = || Query::from_query(query).map(Query::into_inner).map_err(|_| Denial::Link(Invalid::Garbled));
-    query.split('&').any(|pair| pair.starts_with("until=")).then(read).transpose()
+    String::from_utf8(pair).ok().map(Cow::Owned)
 }
 
 #[cfg(test)]
@@ -129,15 +149,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_bearer_scheme_carries_a_token() {
-        let is_token = |value: &str| {
+    fn a_key_comes_as_a_bearer_token_or_as_a_password() {
+        let read = |value: &str| {
             let request = TestRequest::get().insert_header((header::AUTHORIZATION, value)).to_http_request();
-            matches!(credential(request.headers()), Some(Credential::Token("secret")))
+            credential(request.headers()).map(Cow::into_owned)
         };
-        assert!(is_token("Bearer secret") && is_token("bearer  secret"));
-        for other in ["", "Bearer", "Bearer ", "Bearer secre", "Bearer secret2", "Basic secret", "secret"] {
-            assert!(!is_token(other), "{other}");
+        for value in ["Bearer id:secret", "bearer  id:secret", "Basic aWQ6c2VjcmV0"] {
+            assert_eq!(read(value).as_deref(), Some("id:secret"), "{value}");
         }
-        assert!(credential(&HeaderMap::new()).is_none());
+        for other in ["", "Bearer", "Basic id:secret", "Digest aWQ6c2VjcmV0", "id:secret"] {
+            assert_eq!(read(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_route_that_declares_no_right_cannot_succeed() {
+        let status = |is_authorized: bool| {
+            let (request, mut response) = (TestRequest::get().to_http_request(), HttpResponse::Ok().body("secret"));
+            is_authorized.then(|| allow(&request, Exposure::Private));
+            finish(&request, &mut response);
+            response.status()
+        };
+        assert_eq!((status(true), status(false)), (StatusCode::OK, StatusCode::INTERNAL_SERVER_ERROR));
     }
 }

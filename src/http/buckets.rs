@@ -3,22 +3,22 @@
 pub(crate) mod keys;
 pub(crate) mod objects;
 
-use actix_web::web::{Data, Path, Query};
+use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
-use gossip_cdn_protocol::model::grant::Right;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
-use gossip_cdn_service::buckets::Bucket;
+use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
 
-use crate::auth::principal;
+use crate::auth;
+use crate::auth::may::{AnyKey, May, MayAdmin, MayCreate, MayDelete, MayRead, PartOfBucket, WholeBucket};
 use crate::blobs::list::page_limit;
-use crate::buckets::keys::bucket_name;
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
@@ -40,24 +40,31 @@ pub(crate) struct NamesQuery {
     limit: Option<usize>,
 }
 
-/// The new settings of a bucket.
+/// The settings to change. All other settings stay as they are.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct BucketChange {
-    /// Whether anybody may read and list the bucket without a token.
-    public: bool,
+    /// Whether everybody may read the objects under `prefix`.
+    public: Option<bool>,
+    /// The key prefix to make public or private; the whole bucket by default.
+    #[serde(default)]
+    prefix: String,
+    /// Whether everybody may also list the public objects, and download them as a zip archive.
+    listable: Option<bool>,
 }
 
 /// Lists the buckets.
 #[utoipa::path(tag = "buckets", params(NamesQuery), responses((status = 200, description = "A page of buckets", body = BucketsResponse)))]
 #[get("/-/buckets")]
 pub(crate) async fn list_buckets(
+    AnyKey(principal): AnyKey,
     request: HttpRequest,
     query: Query<NamesQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let limit = page_limit(query.limit)?;
-    let found = service.buckets.list(&query.prefix, &query.after, limit + 1)?;
+    let found = service.buckets_of(&principal, &query.prefix, &query.after, limit + 1)?;
     let next = (found.len() > limit).then(|| found[limit - 1].name.clone());
     let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &service, bucket)).collect();
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(BucketsResponse { buckets, next }))
@@ -69,13 +76,15 @@ pub(crate) async fn list_buckets(
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
 #[get("/-/buckets/{bucket}")]
 pub(crate) async fn list_keys(
+    _key: AnyKey,
+    May(PartOfBucket(name)): MayRead<PartOfBucket>,
     request: HttpRequest,
-    name: Path<String>,
     query: Query<NamesQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let bucket = find(&request, &service, bucket_name(&name)?)?;
     let NamesQuery { prefix, delimiter, after, limit } = &*query;
+    auth::check(&request, Right::Read, Resource::Listing(service.buckets.owner, &name, prefix))?;
+    let bucket = find(&request, &service, &name)?;
     let page = service.buckets.keys(&name, KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? })?;
     let object = |ListedObject { key, stamp, hash, size, .. }| {
         let (id, created) = (service.buckets.id(&name, &key).to_string(), written(stamp, (service.wall)()));
@@ -90,27 +99,27 @@ pub(crate) async fn list_keys(
     responses((status = 201, description = "The bucket was created", body = BucketResponse),
         (status = 200, description = "The bucket already exists and is unchanged", body = BucketResponse)))]
 #[put("/-/buckets/{bucket}")]
-pub(crate) async fn make_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let is_new = service.buckets.make(authorized(&request, &service, Right::Write, &name)?).await?;
+pub(crate) async fn make_bucket(
+    May(PartOfBucket(name)): MayCreate<PartOfBucket>,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let is_new = service.buckets.make(&name).await?;
     Ok(if is_new { HttpResponse::Created() } else { HttpResponse::Ok() }.json(find(&request, &service, &name)?))
 }
 
-/// Makes a bucket public or private.
-///
-/// This requires both the read and the write right. Otherwise a write-only client could read a bucket by making it
-/// public.
+/// Changes the settings of a bucket, such as which objects are public.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
     responses((status = 200, description = "The setting was saved", body = BucketResponse),
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
 #[patch("/-/buckets/{bucket}")]
 pub(crate) async fn change_bucket(
+    May(WholeBucket(name)): MayAdmin<WholeBucket>,
     request: HttpRequest,
-    name: Path<String>,
     change: Query<BucketChange>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.authorize(&principal(&request), Right::Read, Resource::Node)?;
-    service.buckets.set_public(authorized(&request, &service, Right::Write, &name)?, change.public).await?;
+    service.buckets.configure(&name, |config| change.apply(config)).await?;
     Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
 }
 
@@ -120,14 +129,31 @@ pub(crate) async fn change_bucket(
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
         (status = 409, description = "The bucket is not empty", content_type = "application/problem+json")))]
 #[delete("/-/buckets/{bucket}")]
-pub(crate) async fn remove_bucket(request: HttpRequest, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    service.buckets.remove(authorized(&request, &service, Right::Delete, &name)?).await?;
+pub(crate) async fn remove_bucket(
+    May(WholeBucket(name)): MayDelete<WholeBucket>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    service.buckets.remove(&name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Checks that the client has that right on the bucket, and that its name is valid.
-fn authorized<'a>(request: &HttpRequest, service: &Service, right: Right, name: &'a str) -> Result<&'a str, Error> {
-    service.authorize(&principal(request), right, Resource::Bucket(service.buckets.owner, name)).and_then(|_| bucket_name(name))
+impl BucketChange {
+    fn apply(&self, config: &mut BucketConfig) -> Result<(), Error> {
+        let invalid = |why: &str| Err(Error::Invalid("bad-settings", why.to_owned()));
+        match self.public {
+            Some(is_public) => config.set_public(&self.prefix, is_public),
+            None if !self.prefix.is_empty() => return invalid("The prefix parameter needs the public parameter."),
+            None => {}
+        }
+        if self.public == Some(false) && config.is_public(&self.prefix) {
+            return invalid("This prefix is inside a public bucket or prefix. Make the wider one private instead.");
+        }
+        config.is_listable = self.listable.unwrap_or(config.is_listable);
+        if config.is_listable && config.public.is_empty() {
+            return invalid("Only public objects can be listable. Make the bucket or a prefix public first.");
+        }
+        Ok(())
+    }
 }
 
 fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketResponse, Error> {
@@ -138,8 +164,9 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> BucketResp
     BucketResponse {
         url: origin_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
-        public: bucket.config.is_public,
-        needs_token: !bucket.config.is_public && !service.settings.is_read_freely(),
+        public: bucket.config.is_public(""),
+        listable: bucket.config.is_listable,
+        public_prefixes: bucket.config.public.into_iter().filter(|prefix| !prefix.is_empty()).collect(),
         name: bucket.name,
     }
 }

@@ -5,10 +5,12 @@ use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{AdoptError, ForgetError, SayError};
 use gossip_cdn_schema::headers::entity_tag;
+use gossip_cdn_schema::links::is_payload;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::{Error, ErrorKind};
 
+use crate::blobs::download;
 use crate::{HINT, State};
 
 /// The error of a route. Every error of the service converts to it.
@@ -52,6 +54,11 @@ pub(crate) fn problem(error: &Error) -> Problem {
         K::Full => new(StatusCode::INSUFFICIENT_STORAGE),
     };
     error.cause().into_iter().fold(problem, Problem::private)
+}
+
+/// The response for an error before the route runs. Scripts of other origins may read it if the path names a payload.
+pub(crate) fn of_request(request: &HttpRequest, error: Error) -> HttpError {
+    if is_payload(request.path()) { download::shared(error) } else { error.into() }
 }
 
 /// Refuses an upload or a message whose body may have been read only in part.

@@ -10,6 +10,7 @@
 //! | `blobs` | uploads, downloads, deletes and lists of blobs |
 //! | `buckets` | objects in buckets, and bucket settings |
 //! | `site` | buckets as static web sites, with folder listings and zip archives |
+//! | `auth`, `shares` | the rights that routes declare; shared links |
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the web UI |
 //! | `syntax` | header fields: ranges, preconditions, digests, content negotiation |
@@ -23,6 +24,7 @@ mod errors;
 mod links;
 mod messages;
 mod page;
+mod shares;
 mod site;
 mod syntax;
 
@@ -43,14 +45,13 @@ use gossip_cdn_server::stream::Stream;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::{assets, endpoints, problem, request};
 use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_store::Scrub;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
-use self::admin::{admin_token, events, invitations, members, metrics, network, placement, scrub, status, tokens};
+use self::admin::{access_keys, admin_key, events, invitations, members, metrics, network, placement, scrub, status};
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
 use self::buckets::objects;
@@ -136,11 +137,13 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(invitations::expel);
     routes.add(invitations::expel_owner);
     routes.add(invitations::back_up);
-    routes.add(admin_token::locate);
-    routes.add(tokens::issue);
-    routes.add(tokens::list_tokens);
-    routes.add(tokens::revoke);
-    routes.add(tokens::share);
+    routes.add(admin_key::locate);
+    routes.add(access_keys::issue);
+    routes.add(access_keys::list_access_keys);
+    routes.add(access_keys::revoke);
+    routes.add(access_keys::whoami);
+    routes.add(shares::share);
+    routes.add(shares::unshare);
     routes.add(messages::list);
     // Before `messages::one`, which takes any name.
     routes.add(messages::stream::follow);
@@ -212,34 +215,24 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
 /// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for payloads, whose own
 /// `HEAD` reads none.
 pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
-    let is_payload = is_payload(request.path());
-    let exposure = match examine(request.request()).await {
-        Ok(exposure) => exposure,
+    let mut answer = match examine(request.request()).await {
+        Ok(()) if is_payload(request.path()) || request.extensions().contains::<KeyPath>() => next.call(request).await?,
+        Ok(()) => request::head_as_get(request, next).await?,
         Err(error) => {
-            let problem = if is_payload { download::shared(error) } else { errors::HttpError::from(error) };
+            let problem = errors::of_request(request.request(), error);
             let body = Body::new(request.extract::<actix_web::web::Payload>().await?, ClientTimeout::default());
             request.conn_data::<GivenUp>().inspect(|given_up| given_up.hold(body));
-            return Ok(request.error_response(problem));
+            request.error_response(problem)
         }
     };
-    let is_payload = is_payload || request.extensions().contains::<KeyPath>();
-    let mut answer = if is_payload { next.call(request).await? } else { request::head_as_get(request, next).await? };
-    auth::confine(exposure, answer.headers_mut());
+    auth::finish(&answer.request().clone(), answer.response_mut());
     Ok(answer)
 }
 
-/// Checks the rights of a request, and notes for the routes which key or blob it names.
-async fn examine(request: &HttpRequest) -> Result<Exposure, Error> {
+/// Parses the key or blob that a request names, and authenticates the request.
+async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let service = auth::service_of(request)?;
-    let key = KeyPath::of(request, service).await?;
+    let key = KeyPath::parse(request, service).await?;
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
-    let blob = blob_in(request.match_info().as_str())?;
-    let exposure = auth::admit(request, service, key.as_ref(), blob).await?;
-    if let Some(blob) = blob {
-        request.extensions_mut().insert(blob);
-    }
-    if let Some(key) = key {
-        request.extensions_mut().insert(key);
-    }
-    Ok(exposure)
+    auth::admit(request, service, key, blob_in(request.match_info().as_str())?).await
 }

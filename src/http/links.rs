@@ -6,6 +6,7 @@
 use actix_web::HttpRequest;
 use actix_web::http::header;
 use gossip_cdn_protocol::model::member::is_base_url;
+use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::transport::Encrypted;
 use gossip_cdn_service::Settings;
 
@@ -18,7 +19,9 @@ pub(crate) fn origin_of(request: &HttpRequest, settings: &Settings) -> String {
 fn as_seen(request: &HttpRequest, own: &str) -> String {
     let says = request.uri().authority().is_some() || request.headers().contains_key(header::HOST);
     let seen = request.connection_info();
-    let scheme = if request.conn_data::<Encrypted>().is_some() { "https" } else { seen.scheme() };
+    // The command line sends an admin key in the TLS of nodes, which browsers do not speak.
+    let is_https = request.conn_data::<Encrypted>().is_some() && gossip::caller_of(request).is_none();
+    let scheme = if is_https { "https" } else { seen.scheme() };
     let origin = says.then(|| format!("{scheme}://{}", seen.host()));
     origin.filter(|origin| is_base_url(origin)).unwrap_or_else(|| own.to_owned())
 }

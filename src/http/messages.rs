@@ -31,7 +31,8 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::History;
 use serde::Deserialize;
 
-use crate::auth::{self, MayAdmin, MayWrite};
+use crate::auth;
+use crate::auth::may::{MayAdmin, MayCreate, MayRead};
 use crate::blobs::list::page_limit;
 use crate::blobs::upload::{content_length, content_type};
 use crate::body;
@@ -139,7 +140,7 @@ pub(crate) fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
         (status = 503, description = "Too many messages are waiting for delivery", content_type = "application/problem+json")))]
 #[post("/messages")]
 pub(crate) async fn say(
-    _may: MayWrite,
+    _may: MayCreate,
     request: HttpRequest,
     manner: Query<Manner>,
     body: Payload,
@@ -218,7 +219,7 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
 #[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page of messages", body = HistoryPage),
     (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/messages")]
-pub(crate) async fn list(wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list(_may: MayRead, wish: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let told = service.driver.status().await?;
     let limit = page_limit(wish.limit)?;
     let history = service.driver.history().await?;
@@ -259,7 +260,7 @@ async fn pending(service: &Service, after: Option<&str>, limit: usize, me: NodeI
     (status = 400, description = "The id is not a valid message id", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
 #[get("/messages/{id}")]
-pub(crate) async fn one(id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let id = id.parse::<MessageId>()?;
     let me = service.store.identity().id;
     // Look for a pending message first: if it is delivered meanwhile, the history has it.

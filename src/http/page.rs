@@ -15,10 +15,10 @@ use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Size, Text};
-use gossip_cdn_service::{Audience, Error, Service};
+use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{ListQuery, Order};
 
-use crate::auth::MayRead;
+use crate::auth::may::{Anybody, MayRead};
 use crate::blobs::list::describe;
 use crate::errors::HttpError;
 use crate::links::origin_of;
@@ -36,30 +36,33 @@ const SCRIPT: &str = "node.js";
 /// The files of the page.
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "page.css" "icon.svg" "node.js" "api.js" "blob.js" "blobs.js" "buckets.js" "code.js" "conflicts.js" "dom.js" "format.js" "live.js" "map.js"
-    "marks.js" "members.js" "messages.js" "network.js" "notices.js" "preview.js" "selection.js" "share.js" "spread.js" "texts.js"
-    "uploads.js" "placement.js"));
+    "marks.js" "members.js" "messages.js" "network.js" "notices.js" "preview.js" "rights.js" "selection.js" "share.js"
+    "signin.js" "spread.js" "texts.js" "uploads.js" "placement.js"));
 
 /// The content for a client that may not read.
-const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node belongs to a closed network. To use this page, enable \
-    JavaScript and enter a token.</p>";
+const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this page, enable \
+    JavaScript and sign in with an access key.</p>";
 
 const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
+/// The footer of a locked node. A link cannot send a key, so the status and the metrics would not open.
+const LOCKED_FOOT: &str = "<a href=\"/openapi.json\">API</a>";
 
 /// Returns the node's web UI.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
-pub(crate) async fn page(may_read: Option<MayRead>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn page(
+    _may: Anybody,
+    may_read: Option<MayRead>,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let (settings, origin) = (&service.settings, origin_of(&request, &service.settings));
     let content = if may_read.is_some() { content(&service, &origin).await? } else { LOCKED.to_owned() };
-    // The modules read this.
-    let audience = match settings.audience {
-        _ if !settings.closed => "",
-        Audience::Private => "<div hidden data-audience=\"private\"></div>",
-        Audience::Links | Audience::Everybody => "<div hidden data-audience=\"links\"></div>",
-    };
+    // The modules look for this element.
+    let (lock, foot) = if settings.is_locked { ("<div hidden data-locked></div>", LOCKED_FOOT) } else { ("", FOOT) };
     let host = origin.split_once("://").map_or(origin.as_str(), |(_, host)| host);
     let whose = format!("{} · {host}", settings.cluster);
-    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + audience), foot: FOOT };
+    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + lock), foot };
     Ok(page.respond(ASSETS, HttpResponse::Ok()))
 }
 
@@ -107,17 +110,17 @@ fn head(status: &Status, live: u64) -> String {
 
 fn form(service: &Service, origin: &str) -> String {
     let origin = Text(origin);
-    let form = if !service.settings.is_guarded() {
+    let form = if !service.settings.is_locked {
         format!(
             "<form action=\"/blobs\" method=\"post\" enctype=\"multipart/form-data\"><label>Files\
              <input type=\"file\" name=\"file\" multiple required></label><p class=\"row\"><button>Upload</button></p></form>\
              <p class=\"soft\">Or from a terminal: <code>curl -T FILE {origin}/</code></p>"
         )
     } else {
-        // A plain form cannot send a header, and the token must not be in a cookie.
+        // A plain form cannot send a header, and the key must not be in a cookie.
         format!(
-            "<p class=\"soft\">Uploading to this node requires a token. From a terminal: \
-             <code>curl -H \"Authorization: Bearer $TOKEN\" -T FILE {origin}/</code></p>"
+            "<p class=\"soft\">Uploading to this node requires an access key. From a terminal: \
+             <code>curl -u ID:SECRET -T FILE {origin}/</code></p>"
         )
     };
     format!("<section class=\"card\"><h2>Upload</h2>{form}</section>")

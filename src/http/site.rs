@@ -23,8 +23,12 @@ use serde::de::DeserializeOwned;
 
 pub use self::hosts::Site;
 pub(crate) use self::zip::Zips;
+use crate::auth;
+use crate::auth::may::Target as _;
 use crate::blobs::download::{self, DownloadQuery, is_set};
 use crate::buckets::keys::KeyPath;
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_service::auth::Resource;
 
 /// The query of a folder.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -46,7 +50,10 @@ pub(crate) async fn answer(
     let found =
         if is_folder(&path.key) { folder(request, service, path, policy).await } else { file(request, service, path, policy).await };
     let Err(error @ (Error::UnknownBlob | Error::Deleted(_))) = found else { return found };
-    if let Some(page) = download::as_not_found(request, service, path.with_key("404.html".to_owned()).id(), policy).await? {
+    let page = path.with_key("404.html".to_owned());
+    if auth::check(request, Right::Read, page.resource()).is_ok()
+        && let Some(page) = download::as_not_found(request, service, page.id(), policy).await?
+    {
         return Ok(page);
     }
     if !has_folder(service, &path.with_key(String::new()))? {
@@ -67,16 +74,19 @@ async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, policy: 
 
 async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, policy: ContentPolicy) -> Result<HttpResponse, Error> {
     let (FolderQuery { zip, after }, index) = (query_of(request), path.with_key(format!("{}index.html", path.key)));
+    let may_list = || auth::check(request, Right::Read, Resource::Listing(path.owner, &path.bucket, &path.key));
     if !has_folder(service, path)? {
         Err(Error::UnknownBlob)
     } else if path.key.is_empty() && !request.path().ends_with('/') {
         Ok(add_slash(request))
     } else if zip.as_deref().is_some_and(is_set) {
-        zip::answer(request, service, path)
-    } else if has_object(service, &index)? {
+        may_list().and_then(|()| zip::answer(request, service, path))
+    } else if has_object(service, &index)? && auth::link_query(request).is_none() {
+        // With a shared link, the page's relative links would lack the token. Such a client gets the list instead.
+        auth::check(request, Right::Read, index.resource())?;
         file(request, service, &index, policy).await
     } else {
-        listing::answer(service, path, &after.unwrap_or_default())
+        may_list().and_then(|()| listing::answer(request, service, path, &after.unwrap_or_default()))
     }
 }
 

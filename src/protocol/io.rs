@@ -18,7 +18,7 @@ use crate::model::admission::{Expulsion, NotAdmitted};
 use crate::model::calls::{ClientCall, OwnCall, PeerCall, PersistId, Target, TransferId};
 use crate::model::condition::{Change, Condition, Decision, Subject};
 use crate::model::error::StoreError;
-use crate::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
+use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
 use crate::model::keeping::KeepingChange;
@@ -160,8 +160,8 @@ pub struct Persist {
     pub layout: Option<Box<Layout>>,
     /// Changes of what this node keeps.
     pub keeping: Vec<(ContentHash, KeepingChange)>,
-    /// The whole ledger of grants, if it changed.
-    pub ledger: Option<Vec<LedgerEntry>>,
+    /// The whole ledger of access keys, if it changed.
+    pub ledger: Option<Ledger>,
     /// Changes of the message history, in this order.
     pub history: Vec<crate::history::disk::HistoryChange>,
     /// Decisions about the conditional writes that these changes deliver.

@@ -306,7 +306,7 @@ impl<S: Store> Node<S> {
             visibility_waits: vec![],
             unanswered: vec![],
             placement: Placement::new(config.placement, store.layout()?),
-            ledger: Ledger::new(store.ledger()?),
+            ledger: store.ledger()?,
             records: Records::open(store, hasher.clone())?,
             cluster: config.cluster,
             credentials: config.credentials,

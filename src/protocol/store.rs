@@ -10,7 +10,7 @@ pub mod memory;
 use crate::history::disk::HistoryStore;
 use crate::model::condition::{Decision, Subject};
 use crate::model::error::StoreError;
-use crate::model::grant::ledger::LedgerEntry;
+use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, first_key};
 use crate::model::keeping::{LocalCopy, Names, Space};
@@ -111,7 +111,7 @@ pub trait Store {
     fn is_behind(&self) -> bool;
 
     /// The ledger of grants.
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError>;
+    fn ledger(&self) -> Result<Ledger, StoreError>;
 
     /// A committed decision about conditional writes.
     fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreError>;

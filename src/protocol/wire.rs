@@ -221,6 +221,9 @@ pub enum BodyError {
     /// Items out of order.
     #[error("a list or range in the message is not in ascending order")]
     Unordered,
+    /// A ledger is beyond its limits.
+    #[error("the list of access keys is too long, or one of its keys is malformed")]
+    Ledger,
 }
 
 fn at_most(found: usize, bound: usize) -> Result<(), BodyError> {

@@ -18,11 +18,10 @@
 //! cannot forge the signature. Unsigned requests, and requests signed with the publicly known default key pair, must
 //! pass the checks against DNS rebinding and cross-site request forgery.
 
-use actix_web::http::Method;
-use gossip_cdn_protocol::model::grant::Right;
-use gossip_cdn_server::transport::Transport;
+use gossip_cdn_protocol::model::grant::Invalid;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::{Denial, Exposure, Principal, Resource};
+use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Denial, Exposure, Principal, Resource};
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
@@ -30,10 +29,25 @@ use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
-use super::{Api, Call, forward, validation};
+use super::{Api, Call, OPERATIONS, forward, validation};
 
-/// The operations that a public bucket allows to everybody.
+/// The only operations that a client without a key may call. What they ask for must also be public.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
+
+/// The part of a request on which an operation needs its right.
+#[derive(Clone, Copy)]
+pub(super) enum On {
+    /// Any key will do, because the operation shows only the key's own buckets.
+    AnyBucket,
+    /// The whole bucket.
+    Bucket,
+    /// Any part of the bucket.
+    PartOfBucket,
+    /// The keys that start with the `prefix` parameter.
+    Listing,
+    /// The object in the path. A copy also checks its source.
+    Object,
+}
 
 #[async_trait::async_trait]
 impl S3Auth for Api {
@@ -58,43 +72,42 @@ impl S3Host for Api {
 impl Call {
     /// Checks that the client has a right on a resource.
     pub(super) fn may(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, ApiError> {
-        self.service.authorize(&self.principal.get(), right, resource).map_err(|error| {
-            if matches!(error, Error::Denied(Denial::NoToken(_) | Denial::WriteToken { .. })) {
-                return api_error!(AccessDenied, "This request needs a key pair with the {} right. Ask the node's operator.", right.name());
-            }
-            error.into()
-        })
+        self.service.authorize(&self.principal.borrow(), right, resource).map_err(refusal)
+    }
+
+    /// The sender of the request.
+    pub(super) fn principal(&self) -> Principal {
+        self.principal.borrow().clone()
     }
 
     async fn secret_of(&self, access_key: &str) -> Result<SecretKey, ApiError> {
-        let known = self.service.access_key(access_key).await?.ok_or_else(|| {
-            api_error!(InvalidAccessKeyId, "The access key does not exist on this node. See docs/s3.md for the accepted key pairs.")
+        let known = self.service.find_key(access_key).await?.map_err(|why| match why {
+            _ if !self.service.settings.is_locked => api_error!(
+                InvalidAccessKeyId,
+                "This node is open and has no keys of its own. Sign with the access key id {DEMO_KEY} and the secret {DEMO_SECRET}."
+            ),
+            Invalid::Revoked => api_error!(InvalidAccessKeyId, "This key was revoked. Ask for a new one."),
+            Invalid::Unknown | Invalid::Foreign | Invalid::Expired(_) | Invalid::Exposed => {
+                api_error!(InvalidAccessKeyId, "This node does not know that access key id. Check that the key is for this network.")
+            }
         })?;
-        Ok(self.access_key.get_or_init(|| known).secret.as_str().into())
+        Ok(self.access_key.get_or_init(|| known).secret.reveal().into())
     }
 
     /// Runs after the signature was checked, and before the body is read.
     async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), ApiError> {
-        let (operation, bucket, owner) = (asked.s3_op().name(), asked.s3_path().get_bucket_name(), self.service.buckets.owner);
-        let proven = asked.credentials().and(self.access_key.get()).and_then(|key| key.principal);
-        self.principal.set(proven.unwrap_or_else(|| Principal::anonymous(Transport::of(&self.request).looks_local)));
-        let is_proven = proven.is_some();
+        let (operation, bucket) = (asked.s3_op().name(), asked.s3_path().get_bucket_name());
+        let signer = asked.credentials().and(self.access_key.get()).map(|key| key.principal.clone());
+        let is_proven = signer.is_some() && self.service.settings.is_locked;
+        self.principal.replace(signer.unwrap_or_else(|| self.service.anonymous()));
         if !is_proven {
             self.pass_guards()?;
         }
-        let in_bucket =
-            |bucket| asked.s3_path().get_object_key().map_or(Resource::Bucket(owner, bucket), |key| Resource::Key(owner, bucket, key));
-        let resource = bucket.map_or(Resource::Node, in_bucket);
-        let allowed = self.may_do(operation, resource);
-        let is_public = PUBLIC.contains(&operation)
-            && !(is_proven && allowed.is_ok())
-            && bucket.is_some()
-            && self.may(Right::Read, resource).is_ok_and(|exposure| exposure == Exposure::Public);
+        let allowed = self.authorize(operation, bucket, asked.s3_path().get_object_key());
+        let is_public = PUBLIC.contains(&operation) && matches!(allowed, Ok(Exposure::Public));
         let is_welcome = self.header("origin").is_some_and(|origin| self.guards.origins.allow(origin, ""));
         self.is_shared.set(is_proven || is_public || is_welcome);
-        if let Err(error) = allowed {
-            return if is_public { Ok(()) } else { Err(error) };
-        }
+        self.exposure.set(allowed?);
         if ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"].contains(&operation) {
             validation::check_plain(self)?;
         }
@@ -111,18 +124,23 @@ impl Call {
         }
     }
 
-    /// Checks the rights that an operation needs. It reads with the right on the node, which a public bucket does not
-    /// give.
-    fn may_do(&self, operation: &str, resource: Resource<'_>) -> Result<Exposure, ApiError> {
-        let may_read = || self.may(Right::Read, Resource::Node);
-        match operation {
-            // Clients call these before or during an upload.
-            "HeadBucket" | "GetBucketLocation" | "ListParts" => self.may(Right::Write, resource).or_else(|_| may_read()),
-            "CopyObject" | "UploadPartCopy" | "PutBucketAcl" => self.may(Right::Write, resource).and_then(|_| may_read()),
-            _ if operation.starts_with("Delete") => self.may(Right::Delete, resource),
-            _ if [Method::GET, Method::HEAD].contains(self.request.method()) => may_read(),
-            _ => self.may(Right::Write, resource),
+    /// Checks the right that the operation has declared. An operation that has declared none is not implemented.
+    fn authorize(&self, operation: &str, bucket: Option<&str>, key: Option<&str>) -> Result<Exposure, ApiError> {
+        if !PUBLIC.contains(&operation) || matches!(*self.principal.borrow(), Principal::Rejected(_)) {
+            self.principal.borrow().require_key().map_err(|denial| refusal(denial.into()))?;
         }
+        let declared = OPERATIONS.iter().find(|(input, ..)| input.strip_suffix("Input") == Some(operation));
+        let (_, right, on) = declared.ok_or_else(|| api_error!(NotImplemented, "This node does not support {operation}."))?;
+        let owner = self.service.buckets.owner;
+        let resource = match (on, bucket, key) {
+            (On::AnyBucket, None, None) => return Ok(Exposure::Private),
+            (On::Bucket, Some(bucket), None) => Resource::Bucket(bucket),
+            (On::PartOfBucket, Some(bucket), None) => Resource::PartOf(bucket),
+            (On::Listing, Some(bucket), None) => Resource::Listing(owner, bucket, self.parameter("prefix").unwrap_or_default()),
+            (On::Object, Some(bucket), Some(key)) => Resource::Object(owner, bucket, key),
+            _ => return Err(api_error!(InvalidRequest, "The path does not fit the operation {operation}.")),
+        };
+        self.may(*right, resource)
     }
 
     fn pass_guards(&self) -> Result<(), ApiError> {
@@ -131,4 +149,12 @@ impl Call {
         let host = if names_bucket { Ok(()) } else { guards.hosts.check(head) };
         host.and_then(|()| guards.origins.check(head)).map_err(|problem| api_error!(AccessDenied, "{problem}"))
     }
+}
+
+/// Converts an error of the access check. The usual advice to send a key with curl is of no use to an S3 client.
+fn refusal(error: Error) -> ApiError {
+    if matches!(error, Error::Denied(Denial::NoKey)) {
+        return api_error!(AccessDenied, "This request must be signed with an access key.");
+    }
+    error.into()
 }

@@ -1,7 +1,7 @@
 //! Converts requests and responses between actix-web and the `s3s` crate, which implements the S3 wire protocol. The
 //! two depend on different versions of the `http` crate.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
@@ -18,6 +18,7 @@ use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request;
+use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::{Error, Service};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto::StreamingBlob;
@@ -49,7 +50,8 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         service,
         guards,
         access_key: OnceCell::new(),
-        principal: Cell::default(),
+        principal: RefCell::default(),
+        exposure: Cell::new(Exposure::Private),
         is_shared: Cell::new(false),
         buffered: Cell::new(0),
         trailers: Cell::new(None),

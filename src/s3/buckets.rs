@@ -2,11 +2,11 @@
 //!
 //! Only the canned ACLs `private` and `public-read` are supported. Objects inherit the ACL of their bucket.
 
-use gossip_cdn_protocol::model::grant::Right;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
-use gossip_cdn_service::buckets::Bucket;
+use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
@@ -36,13 +36,21 @@ impl Call {
         }
     }
 
+    async fn set_public(&self, bucket: &str, is_public: bool) -> Result<(), Error> {
+        let change = |config: &mut BucketConfig| {
+            config.set_public("", is_public);
+            Ok(())
+        };
+        self.service.buckets.configure(bucket, change).await
+    }
+
     fn grants(&self, bucket: &str) -> Result<Vec<dto::Grant>, ApiError> {
         let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
             grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
             permission: Some(dto::Permission::from_static(permission)),
         };
         let everybody = Some("http://acs.amazonaws.com/groups/global/AllUsers".to_owned());
-        let public = self.bucket(bucket)?.config.is_public.then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
+        let public = self.bucket(bucket)?.config.is_public("").then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
         Ok(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
     }
 }
@@ -50,7 +58,12 @@ impl Call {
 pub(super) async fn list_buckets(call: &Call, input: dto::ListBucketsInput) -> Answer<dto::ListBucketsOutput> {
     let dto::ListBucketsInput { continuation_token, max_buckets, prefix, .. } = input;
     let limit = max_buckets.and_then(|most| most.try_into().ok()).unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS);
-    let found = call.service.buckets.list(prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default(), limit + 1)?;
+    let found = call.service.buckets_of(
+        &call.principal(),
+        prefix.as_deref().unwrap_or_default(),
+        &continuation_token.unwrap_or_default(),
+        limit + 1,
+    )?;
     let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
     let listed = |bucket: Bucket| dto::Bucket { name: Some(bucket.name), creation_date: timestamp(bucket.created), bucket_region: None };
     let buckets = Some(found.into_iter().take(limit).map(listed).collect());
@@ -66,10 +79,10 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
     }
     let is_public = input.acl.is_some_and(|acl| !acl.as_str().is_empty()) && call.wants_public()?;
     if is_public {
-        call.may(Right::Read, Resource::Node)?;
+        call.may(Right::Admin, Resource::Bucket(name))?;
     }
     if call.service.buckets.make(name).await? && is_public {
-        call.service.buckets.set_public(name, true).await?;
+        call.set_public(name, true).await?;
     }
     Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
 }
@@ -107,7 +120,7 @@ pub(super) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -
 }
 
 pub(super) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
-    call.service.buckets.set_public(&input.bucket, call.wants_public()?).await?;
+    call.set_public(&input.bucket, call.wants_public()?).await?;
     Ok(S3Response::new(Default::default()))
 }
 
@@ -121,7 +134,7 @@ pub(super) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -
 pub(super) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
     let dto::PutObjectAclInput { bucket, key, version_id, .. } = input;
     find(call, &bucket, &key, version_id.as_deref())?;
-    if call.wants_public()? != call.bucket(&bucket)?.config.is_public {
+    if call.wants_public()? != call.bucket(&bucket)?.config.is_public(&key) {
         return Err(api_error!(NotImplemented, "Objects inherit the ACL of their bucket. Change the bucket's ACL, or use another bucket."));
     }
     Ok(S3Response::new(Default::default()))

@@ -136,7 +136,7 @@ impl<'a> Intake<'a> {
     pub(super) async fn new(call: &'a Call, announced: Option<u64>, algorithm: Option<Algorithm>) -> Result<Self, ApiError> {
         let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
         blobs.check_size(least)?;
-        let quota = UploadQuota::of(&call.principal.get(), &call.service, least).await?;
+        let quota = UploadQuota::of(&call.principal(), &call.service, least).await?;
         let checksummer = Checksummer::new(Algorithm::of(call)?.or(algorithm));
         Ok(Self { call, quota, announced, size: 0, md5: Md5::new(), checksummer, _permit: blobs.admit(least).await? })
     }

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Blobs};
 use gossip_cdn_service::multipart::{MAX_PARTS, UploadId, upload_error};
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
@@ -57,7 +58,8 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
         plan.object.system_metadata = [(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)].into();
     }
     let expected = Preconditions::of(call);
-    let (condition, joining) = (expected.condition(call, bucket, key)?, join(call.service.blobs.clone(), upload.clone(), plan, parts));
+    let (condition, joining) =
+        (expected.condition(call, bucket, key)?, join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal()));
     call.service
         .multipart
         .complete((upload, lock), size, condition, joining)
@@ -87,7 +89,7 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
 }
 
 /// Makes one payload of the parts. The checksum in the plan is the expected one, or empty.
-async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart>) -> Result<Arrived, Error> {
+async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart>, author: Principal) -> Result<Arrived, Error> {
     let Plan { mut object, media_type, .. } = plan;
     let algorithm = Algorithm::among(&object.system_metadata);
     let composite = algorithm.filter(|_| object.system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE));
@@ -108,7 +110,7 @@ async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart
         .for_each(|tag| md5.update(&tag.to_be_bytes()));
     object.system_metadata.insert(TAG.to_owned(), format!("{}-{}", hex(md5), parts.len()));
     layout::note(&mut object.system_metadata, &parts);
-    Ok(Arrived::of_object(stored, media_type, object))
+    Ok(Arrived::of_object(stored, media_type, object, author))
 }
 
 /// The composite checksum, with the name of its header.

@@ -35,7 +35,7 @@ mod read;
 mod validation;
 mod write;
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
@@ -45,14 +45,16 @@ use gossip_cdn_protocol::WallTime;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_service::Service;
-use gossip_cdn_service::auth::{AccessKey, Principal};
+use gossip_cdn_service::auth::{Exposure, KnownKey, Principal};
 use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
 use send_wrapper::SendWrapper;
 
+use self::access::On;
 pub use self::bridge::serve;
 use self::errors::ApiError;
 pub use self::validation::is_s3;
+use gossip_cdn_protocol::model::grant::scope::Right;
 
 /// The region that the node names. Clients may sign for any.
 const REGION: &str = "gossip";
@@ -68,9 +70,11 @@ struct Call {
     service: Data<Service>,
     guards: Data<Guards>,
     /// The access key that the request names.
-    access_key: OnceCell<AccessKey>,
+    access_key: OnceCell<KnownKey>,
     /// The sender: anonymous until its signature has been checked.
-    principal: Cell<Principal>,
+    principal: RefCell<Principal>,
+    /// Who else may see the answer; private until the request is authorized.
+    exposure: Cell<Exposure>,
     /// Whether the page that sent it may read the answer, whatever its origin.
     is_shared: Cell<bool>,
     /// Bytes of the body that `s3s` has taken and not passed on.
@@ -86,7 +90,10 @@ struct Call {
 struct Api(SendWrapper<Rc<Call>>);
 
 macro_rules! operations {
-    ($($module:ident::$name:ident($input:ident) -> $output:ident;)*) => {
+    ($($module:ident::$name:ident($input:ident) -> $output:ident: $right:ident on $on:ident;)*) => {
+        /// The right that each operation needs, and on what, by the name of the operation's input type.
+        const OPERATIONS: &[(&str, Right, On)] = &[$((stringify!($input), Right::$right, On::$on)),*];
+
         #[async_trait::async_trait]
         impl s3s::S3 for Api {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
@@ -98,35 +105,35 @@ macro_rules! operations {
 }
 
 operations! {
-    buckets::list_buckets(ListBucketsInput) -> ListBucketsOutput;
-    buckets::create_bucket(CreateBucketInput) -> CreateBucketOutput;
-    buckets::head_bucket(HeadBucketInput) -> HeadBucketOutput;
-    buckets::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
-    buckets::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
-    buckets::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
-    buckets::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
-    buckets::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput;
-    buckets::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
-    buckets::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
-    buckets::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
-    list::list_objects(ListObjectsInput) -> ListObjectsOutput;
-    list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
-    list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
-    list::list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput;
-    read::get_object(GetObjectInput) -> GetObjectOutput;
-    read::head_object(HeadObjectInput) -> HeadObjectOutput;
-    read::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput;
-    read::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
-    write::put_object(PutObjectInput) -> PutObjectOutput;
-    write::copy_object(CopyObjectInput) -> CopyObjectOutput;
-    write::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
-    write::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
-    multipart::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput;
-    multipart::upload_part(UploadPartInput) -> UploadPartOutput;
-    multipart::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;
-    multipart::list_parts(ListPartsInput) -> ListPartsOutput;
-    multipart::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput;
-    completion::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
+    buckets::list_buckets(ListBucketsInput) -> ListBucketsOutput: Read on AnyBucket;
+    buckets::create_bucket(CreateBucketInput) -> CreateBucketOutput: Create on PartOfBucket;
+    buckets::head_bucket(HeadBucketInput) -> HeadBucketOutput: Read on PartOfBucket;
+    buckets::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput: Delete on Bucket;
+    buckets::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput: Read on PartOfBucket;
+    buckets::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput: Read on PartOfBucket;
+    buckets::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput: Read on PartOfBucket;
+    buckets::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput: Read on Bucket;
+    buckets::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput: Admin on Bucket;
+    buckets::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput: Read on Object;
+    buckets::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput: Create on Object;
+    list::list_objects(ListObjectsInput) -> ListObjectsOutput: Read on Listing;
+    list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output: Read on Listing;
+    list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput: Read on Listing;
+    list::list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput: Create on Listing;
+    read::get_object(GetObjectInput) -> GetObjectOutput: Read on Object;
+    read::head_object(HeadObjectInput) -> HeadObjectOutput: Read on Object;
+    read::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput: Read on Object;
+    read::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput: Read on Object;
+    write::put_object(PutObjectInput) -> PutObjectOutput: Create on Object;
+    write::copy_object(CopyObjectInput) -> CopyObjectOutput: Create on Object;
+    write::delete_object(DeleteObjectInput) -> DeleteObjectOutput: Delete on Object;
+    write::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput: Delete on PartOfBucket;
+    multipart::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput: Create on Object;
+    multipart::upload_part(UploadPartInput) -> UploadPartOutput: Create on Object;
+    multipart::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput: Create on Object;
+    multipart::list_parts(ListPartsInput) -> ListPartsOutput: Create on Object;
+    multipart::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput: Create on Object;
+    completion::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput: Create on Object;
 }
 
 impl Call {

@@ -4,9 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{HEADERS, TAG};
 use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::{Exposure, Resource};
 use gossip_cdn_service::read::Found;
 use http1::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Response, dto};
@@ -54,6 +56,7 @@ pub(super) fn source(call: &Call, source: &dto::CopySource) -> Result<Found, Api
     let dto::CopySource::Bucket { bucket, key, version_id } = source else {
         return Err(api_error!(NotImplemented, "The source of a copy must be a bucket and a key."));
     };
+    call.may(Right::Read, Resource::Object(call.service.buckets.owner, bucket, key))?;
     let found = find(call, bucket, key, version_id.as_deref())?;
     if is_modified(call, "x-amz-copy-source-", &found)? { Ok(found) } else { Err(ApiError::precondition()) }
 }
@@ -82,7 +85,7 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     }
     // Shared caches must not give a signed answer to others, or keep it beyond the end of its URL.
     add(&mut headers, "vary", "Authorization, Origin");
-    if call.access_key.get().is_some() && call.header("authorization").is_none() {
+    if call.exposure.get() == Exposure::Private && call.header("authorization").is_none() {
         add(&mut headers, "cache-control", "private");
     }
     let kept = object.iter().flat_map(|object| &object.headers).map(|(name, value)| (name.as_str(), value));

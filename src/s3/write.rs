@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_protocol::model::version::MAX_TEXT;
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::blobs::Arrived;
 use gossip_cdn_service::{media, objects};
 use s3s::{S3Response, dto};
@@ -69,7 +71,7 @@ async fn put(
     call.bucket(&object.bucket)?;
     let expected = Preconditions::of(call);
     let condition = expected.condition(call, &object.bucket, &object.key)?;
-    let written = call.service.buckets.put(Arrived::of_object(stored, media_type, object), condition).await;
+    let written = call.service.buckets.put(Arrived::of_object(stored, media_type, object, call.principal()), condition).await;
     written.map(|()| system_metadata).map_err(|error| unwritten(error, expected.tag.is_some()))
 }
 
@@ -103,6 +105,7 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
 
 /// Succeeds also if there is no such object, as in S3.
 async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), ApiError> {
+    call.may(Right::Delete, Resource::Object(call.service.buckets.owner, bucket, key))?;
     check_name(key, version)?;
     call.service.buckets.delete(bucket, key, &expected.condition(call, bucket, key)?).await?;
     Ok(())

@@ -50,6 +50,12 @@ pub struct BlobResponse {
     /// True if the blob has concurrent versions; otherwise absent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     conflict: bool,
+    /// True if everybody may read this blob even on a locked node; otherwise absent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    public: bool,
+    /// When `url` expires. Present only if `url` is a shared link, as it is after the upload of a private blob.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
     /// The number of nodes known to store the blob durably. Present only if the request has `?copies`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,
@@ -75,6 +81,8 @@ pub struct Versions {
     pub winner: String,
     /// An explanation of why that version is the current one.
     pub reason: String,
+    /// Whether `url` opens without a key.
+    pub public: bool,
     /// The versions, starting with the current one.
     pub versions: Vec<LiveVersion>,
 }
@@ -158,6 +166,8 @@ impl BlobResponse {
             created: written(version.stamp, now),
             deleted: payload.is_none(),
             conflict: false,
+            public: payload.is_some_and(|payload| payload.is_public),
+            until: None,
             copies: None,
         }
     }

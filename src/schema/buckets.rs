@@ -12,10 +12,12 @@ pub struct BucketResponse {
     pub url: String,
     /// When the bucket was created.
     pub created: String,
-    /// Whether the bucket is public.
+    /// Whether everybody may read all objects in the bucket.
     pub public: bool,
-    /// Whether reading the bucket from this node requires a token.
-    pub needs_token: bool,
+    /// The key prefixes under which everybody may read, if the bucket is not public as a whole.
+    pub public_prefixes: Vec<String>,
+    /// Whether everybody may also list the public objects, and download them as a zip archive.
+    pub listable: bool,
 }
 
 /// A page of buckets.

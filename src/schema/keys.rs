@@ -15,7 +15,7 @@ use percent_encoding::{AsciiSet, utf8_percent_encode};
 use crate::links::SEGMENT;
 
 /// The first segments of routes. This list does not grow, because new routes begin with `/-/`.
-const ROUTES: [&str; 17] = [
+const ROUTES: [&str; 16] = [
     "blobs",
     "events",
     "gossip",
@@ -32,7 +32,6 @@ const ROUTES: [&str; 17] = [
     "scrub",
     "shares",
     "status",
-    "tokens",
 ];
 /// The characters of a key that a path escapes.
 const ESCAPED: &AsciiSet = &SEGMENT.remove(b'/');

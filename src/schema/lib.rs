@@ -2,6 +2,7 @@
 //!
 //! This crate does no I/O and depends on no HTTP framework, so a client can use it without building a node.
 
+pub mod access;
 pub mod blobs;
 pub mod buckets;
 pub mod events;
@@ -15,4 +16,3 @@ pub mod placement;
 pub mod size;
 pub mod status;
 pub mod time;
-pub mod tokens;

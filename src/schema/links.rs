@@ -42,11 +42,6 @@ pub fn is_payload(path: &str) -> bool {
     rest.split_once('/').is_none_or(|(_, name)| !name.is_empty() && !BESIDE.contains(&name))
 }
 
-/// Whether the link of a blob opens this path of it. It opens all but the list of holders, which names members.
-pub fn is_opened_by_link(path: &str) -> bool {
-    path.splitn(4, '/').nth(3) != Some("holders")
-}
-
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;

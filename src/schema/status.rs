@@ -25,7 +25,7 @@ pub struct StatusResponse {
     /// Whether the client that sent this request is allowed to write.
     pub may_write: bool,
     /// The number of requests whose token was sent over a network without encryption.
-    pub plain_tokens: u64,
+    pub plain_keys: u64,
     /// The number of signature checks that this node has performed for tokens and shared links.
     pub signatures_verified: u64,
     /// Seconds since the node started.

@@ -166,23 +166,28 @@ impl<T: Clone> Feed<T> {
         drop(self.0.send(change));
     }
 
-    /// The changes from now on, as events made by `event`.
-    pub fn listen(&self, event: fn(&T) -> Event) -> Listener<T> {
+    /// The changes from now on, as events made by `event`. A change for which it returns `None` is skipped.
+    pub fn listen<F: Fn(&T) -> Option<Event>>(&self, event: F) -> Listener<T, F> {
         Listener { changes: self.0.subscribe(), event }
     }
 }
 
 /// One reader of a [`Feed`].
 #[derive(Debug)]
-pub struct Listener<T> {
+pub struct Listener<T, F> {
     changes: broadcast::Receiver<T>,
-    event: fn(&T) -> Event,
+    event: F,
 }
 
-impl<T: Clone + 'static> Source for Listener<T> {
+impl<T: Clone + 'static, F: Fn(&T) -> Option<Event> + 'static> Source for Listener<T, F> {
     async fn next(&mut self) -> Next {
-        match self.changes.recv().await {
-            Ok(change) => Next::Event((self.event)(&change)),
+        let received = loop {
+            if let Some(received) = self.changes.recv().await.map(|change| (self.event)(&change)).transpose() {
+                break received;
+            }
+        };
+        match received {
+            Ok(event) => Next::Event(event),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::info!(missed, "disconnected an event stream client that was too slow");
                 Next::Dropped(format!("The client was too slow and missed {missed} events; reload the current state and reconnect."))
@@ -210,7 +215,7 @@ mod tests {
     async fn a_reader_hears_what_is_told_from_then_on() {
         let (feed, streams) = (Feed::default(), Streams::default());
         feed.tell(1);
-        let response = streams.open(feed.listen(number));
+        let response = streams.open(feed.listen(|told| Some(number(told))));
         feed.tell(2);
         feed.tell(3);
         drop(feed);
@@ -220,8 +225,8 @@ mod tests {
     #[actix_web::test]
     async fn a_reader_that_falls_behind_is_dropped_with_a_reason_and_holds_up_nobody() {
         let feed = Feed::default();
-        let (streams, mut quick) = (Streams::default(), feed.listen(number));
-        let slow = streams.open(feed.listen(number));
+        let (streams, mut quick) = (Streams::default(), feed.listen(|told| Some(number(told))));
+        let slow = streams.open(feed.listen(|told| Some(number(told))));
         for told in 0..AHEAD + 7 {
             feed.tell(told);
             assert_eq!(quick.next().await, Next::Event(number(&told)));
@@ -234,10 +239,10 @@ mod tests {
     #[actix_web::test]
     async fn every_stream_ends_with_its_server() {
         let (feed, streams) = (Feed::<usize>::default(), Streams::default());
-        let open = streams.open(feed.listen(number));
+        let open = streams.open(feed.listen(|told| Some(number(told))));
         streams.end();
         assert_eq!(text(open).await, ":\n\n");
-        assert_eq!(text(streams.open(feed.listen(number))).await, ":\n\n", "and one that comes late");
+        assert_eq!(text(streams.open(feed.listen(|told| Some(number(told))))).await, ":\n\n", "and one that comes late");
     }
 
     #[actix_web::test]

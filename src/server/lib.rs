@@ -6,7 +6,7 @@
 //! | [`problem`] | every error as `application/problem+json` |
 //! | [`request`] | request ids, the access log, `HEAD` for routes that define only `GET` |
 //! | [`guard`] | checks of the `Host` and `Origin` headers |
-//! | [`admin_token`] | the credential in a node's data folder |
+//! | [`admin_key`] | the credential in a node's data folder |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
 //! | [`page`], [`mod@assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
 //! | [`events`] | live changes, as server-sent events |
@@ -40,7 +40,7 @@
 //!
 //! This crate contains no code that is specific to blobs, buckets or messages.
 
-pub mod admin_token;
+pub mod admin_key;
 pub mod assets;
 pub mod body;
 pub mod certificate;

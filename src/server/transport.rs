@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use actix_web::HttpRequest;
 use actix_web::dev::Extensions;
-use actix_web::http::header::{self, HeaderName};
 
 use crate::stream::Stream;
 
@@ -12,15 +11,14 @@ use crate::stream::Stream;
 #[derive(Debug, Clone, Copy)]
 pub struct Encrypted;
 
-/// Marks a connection whose ends have the same IP address.
+/// Marks a connection that comes from a loopback address, or whose ends have the same IP address.
 #[derive(Debug, Clone, Copy)]
 struct FromHere;
 
 /// What the connection and the proxy headers reveal about a client.
 #[derive(Debug, Clone, Copy)]
 pub struct Transport {
-    /// The connection comes from this machine, and no header says that it comes through a proxy. This proves little,
-    /// because many proxies add no such header.
+    /// The connection comes from this machine. This proves little, because it may come from a proxy or a tunnel.
     pub looks_local: bool,
     /// The address from which the request crossed a network unencrypted, if it did.
     pub plain_from: Option<IpAddr>,
@@ -29,12 +27,7 @@ pub struct Transport {
 impl Transport {
     /// Examines a request whose connection went through [`on_connect`].
     pub fn of(request: &HttpRequest) -> Self {
-        let is_from_proxy = |name: &HeaderName| {
-            [header::FORWARDED, header::VIA].contains(name)
-                || ["x-forwarded-", "x-real-ip"].iter().any(|start| name.as_str().starts_with(start))
-        };
-        let looks_local = request.conn_data::<FromHere>().is_some() && !request.headers().keys().any(is_from_proxy);
-        Self { looks_local, plain_from: plain_from(request) }
+        Self { looks_local: request.conn_data::<FromHere>().is_some(), plain_from: plain_from(request) }
     }
 }
 
@@ -43,7 +36,8 @@ pub fn on_connect(connection: &Stream, data: &mut Extensions) {
     if connection.tls().is_some() {
         data.insert(Encrypted);
     }
-    if matches!((connection.tcp().local_addr(), connection.tcp().peer_addr()), (Ok(ours), Ok(theirs)) if ours.ip() == theirs.ip()) {
+    if matches!((connection.tcp().local_addr(), connection.tcp().peer_addr()), (Ok(ours), Ok(theirs)) if ours.ip() == theirs.ip() || theirs.ip().is_loopback())
+    {
         data.insert(FromHere);
     }
 }
@@ -76,6 +70,7 @@ pub fn is_private(ip: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use actix_web::http::header;
     use actix_web::test::TestRequest;
 
     use super::*;

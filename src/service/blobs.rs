@@ -7,10 +7,12 @@
 //! | file | contents |
 //! |---|---|
 //! | `put` | uploads |
+//! | `create_only` | keys that may add blobs, but not replace them |
 //! | `write` | conditional writes, deletes, restores, and waiting for replication |
 //! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
 
 mod buffers;
+mod create_only;
 mod open;
 mod put;
 mod stream;
@@ -37,6 +39,7 @@ pub struct Blobs {
     tasks: Tasks,
     limits: Limits,
     uploads: Arc<Semaphore>,
+    creating: create_only::Creating,
     /// The counters of the traffic.
     pub counts: Arc<Counts>,
 }
@@ -68,7 +71,15 @@ pub struct Counts {
 impl Blobs {
     /// Makes the blob operations of a store, whose core is behind `driver`.
     pub fn new(store: Store, driver: Handle, tasks: Tasks, limits: Limits) -> Self {
-        Self { store, driver, tasks, uploads: Arc::new(Semaphore::new(limits.max_uploads)), limits, counts: Arc::default() }
+        Self {
+            store,
+            driver,
+            tasks,
+            uploads: Arc::new(Semaphore::new(limits.max_uploads)),
+            limits,
+            creating: Arc::default(),
+            counts: Arc::default(),
+        }
     }
 
     /// How many payloads are being received.

@@ -12,23 +12,22 @@
 //! 4. An object written through this module, as S3 uploads are, is acknowledged only when it is durable on a second
 //!    node, provided that another live node can store it.
 
-use std::collections::BTreeMap;
+mod config;
 
 use futures_util::future::join;
 use futures_util::stream;
 use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, VersionId, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, Store};
 
-use crate::Error;
+pub use self::config::BucketConfig;
+use self::config::CREATED;
+use crate::auth::{Principal, Resource};
 use crate::blobs::{Arrived, Blobs, Condition, Copies};
-
-/// In the settings of a bucket: everybody may read it.
-const PUBLIC: &str = "public";
-/// In settings that were changed: when the bucket was made, in milliseconds since 1970.
-const CREATED: &str = "created";
+use crate::{Error, Service};
 
 /// The buckets of one owner.
 #[derive(Clone)]
@@ -50,26 +49,16 @@ pub struct Bucket {
     pub config: BucketConfig,
 }
 
-/// The settings of a bucket. They are stored as the system metadata of its object with the empty key.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct BucketConfig {
-    /// Whether clients without a credential may read and list it.
-    pub is_public: bool,
-    /// Entries that this release does not know. They are written back unchanged, so that a change at an older node
-    /// does not erase the settings of a newer one.
-    unknown: BTreeMap<String, String>,
-}
-
-impl BucketConfig {
-    fn decode(entries: &BTreeMap<String, String>) -> Self {
-        let mut unknown = entries.clone();
-        unknown.remove(CREATED);
-        Self { is_public: unknown.remove(PUBLIC).is_some(), unknown }
-    }
-
-    fn encode(self, created: WallTime) -> BTreeMap<String, String> {
-        let known = [(CREATED, created.0.to_string())].into_iter().chain(self.is_public.then(|| (PUBLIC, String::new())));
-        known.map(|(name, value)| (name.to_owned(), value)).chain(self.unknown).collect()
+impl Service {
+    /// Like [`Buckets::list`], but only the buckets in which the principal's key has a right.
+    pub fn buckets_of(&self, principal: &Principal, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, Error> {
+        // No permission names the empty bucket, so this check succeeds only for a key that covers all buckets.
+        let Some(key) = principal.issued_key().filter(|_| principal.check(Right::Read, Resource::PartOf("")).is_err()) else {
+            principal.require_key()?;
+            return Ok(self.buckets.list(prefix, after, limit)?);
+        };
+        let names = key.scope.buckets().into_iter().filter(|name| name.starts_with(prefix) && *name > after);
+        Ok(names.filter_map(|name| self.buckets.bucket(name).transpose()).take(limit).collect::<Result<_, _>>()?)
     }
 }
 
@@ -132,10 +121,13 @@ impl Buckets {
         self.write_settings(Object::new(name, "")).await.map(|()| true)
     }
 
-    /// Opens a bucket to clients without a token, or closes it.
-    pub async fn set_public(&self, name: &str, is_public: bool) -> Result<(), Error> {
-        let Bucket { created, config, .. } = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        self.write_settings(Object { system_metadata: BucketConfig { is_public, ..config }.encode(created), ..Object::new(name, "") }).await
+    /// Changes the settings of a bucket. If `change` fails, nothing is written.
+    pub async fn configure(&self, name: &str, change: impl FnOnce(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
+        let Bucket { created, mut config, .. } = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        change(&mut config)?;
+        let settings = Object { system_metadata: config.encode(created), ..Object::new(name, "") };
+        settings.validate().map_err(Error::Object)?;
+        self.write_settings(settings).await
     }
 
     /// Removes an empty bucket.
@@ -192,23 +184,10 @@ impl Buckets {
     /// Settings have no bytes, so every member that serves them has a full copy.
     async fn write_settings(&self, settings: Object) -> Result<(), Error> {
         let stored = self.blobs.receive::<Error>(stream::empty()).await?;
-        let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings);
+        let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings, Principal::Admin);
         for written in self.publish(arrived, Condition::default()).await? {
             self.blobs.make_visible(written.blob).await;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_change_of_the_settings_keeps_the_entries_that_this_release_does_not_know() {
-        let entries = |pairs: &[(&str, &str)]| pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let config = BucketConfig::decode(&entries(&[("created", "7"), ("public", ""), ("versioning", "on")]));
-        assert!(config.is_public);
-        assert_eq!(BucketConfig { is_public: false, ..config }.encode(WallTime(7)), entries(&[("created", "7"), ("versioning", "on")]));
     }
 }

@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use gossip_cdn_protocol::history::message::MAX_BODY;
 use gossip_cdn_protocol::io::{NoHolder, WriteError};
-use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_LINKS, MAX_REVOKED_TO_ISSUE};
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
 use gossip_cdn_protocol::model::object::ObjectError;
@@ -251,26 +251,31 @@ impl From<NoHolder> for Error {
 impl From<LedgerError> for Error {
     fn from(error: LedgerError) -> Self {
         match error {
-            LedgerError::Full => Self::Conflict(
-                "too-many-tokens",
+            LedgerError::TooManyKeys => Self::Conflict(
+                "too-many-keys",
                 format!(
-                    "The limit of {MAX_CURRENT} unexpired tokens, including revoked ones, has been reached. Use an existing \
-                        token, or wait until one expires."
+                    "No more keys can be issued: the limit is {MAX_CURRENT} keys in use and {MAX_REVOKED_TO_ISSUE} revoked ones. Revoke keys \
+                     that you no longer need, or use an existing key."
+                ),
+            ),
+            LedgerError::TooManyLinks => Self::Conflict(
+                "too-many-links",
+                format!(
+                    "{MAX_REVOKED_LINKS} unexpired links are already revoked, which is the limit. Revoke the key that created the link instead."
                 ),
             ),
             LedgerError::Unknown => Self::NotFound(
-                "unknown-token",
-                "No token with that id was found on this node. Check `gossip-cdn tokens`, or try the node that issued it.".to_owned(),
+                "unknown-access-key",
+                "This node does not know any access key with that id. `gossip-cdn key ls` lists the keys.".to_owned(),
             ),
             LedgerError::Spent(left) => Self::Quota(
-                "token-spent",
-                format!("The upload exceeds this token's remaining quota of {left} bytes; nothing was written. Ask for a new token."),
+                "key-spent",
+                format!("The upload exceeds this key's remaining quota of {left} bytes; nothing was written. Ask for a new key."),
             ),
             LedgerError::TooManyNodes => Self::Quota(
-                "token-spread",
+                "key-spread",
                 format!(
-                    "A token with an upload quota can be used on at most {MAX_COUNTING} nodes. Use a node where it has been \
-                    used before."
+                    "A key with an upload quota can be used on at most {MAX_COUNTING} nodes. Use a node where it has been used before."
                 ),
             ),
             LedgerError::Store(error) => Self::Store(error),

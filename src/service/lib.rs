@@ -38,7 +38,7 @@ use self::blobs::Blobs;
 use self::buckets::Buckets;
 pub use self::error::{Error, ErrorKind};
 use self::multipart::MultipartUploads;
-pub use self::settings::{Audience, Settings};
+pub use self::settings::Settings;
 
 /// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`.
 pub struct Service {

@@ -191,6 +191,7 @@ pub(super) fn content(bytes: &[u8], name: Option<&str>) -> Content {
         media_type: "text/plain".into(),
         file_name: name.map(Into::into),
         object: None,
+        is_public: false,
     })
 }
 

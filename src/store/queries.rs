@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
 use gossip_cdn_protocol::model::condition::{Decision, Subject};
-use gossip_cdn_protocol::model::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::model::layout::{Layout, NetworkSettings};
@@ -30,7 +30,7 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError> {
+    fn ledger(&self) -> Result<Ledger, StoreError> {
         reading(|| self.shared.view()?.meta(tables::LEDGER)).map(Option::unwrap_or_default)
     }
 

@@ -165,8 +165,8 @@ pub(super) const CREDENTIALS: &str = "admission";
 pub(super) const OLDER_CREDENTIALS: &str = "papers";
 /// In [`META`]: the addresses that were introduced by hand and never answered, JSON.
 pub(super) const CONTACTS: &str = "contacts";
-/// In [`META`]: the ledger of grants, JSON.
-pub(super) const LEDGER: &str = "ledger";
+/// In [`META`]: the ledger of access keys, JSON.
+pub(super) const LEDGER: &str = "access-keys";
 /// In [`META`]: the layout, JSON. A folder from before placement has none.
 pub(super) const LAYOUT: &str = "layout";
 /// In [`META`]: the counters of [`super::Usage`], JSON.

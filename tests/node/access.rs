@@ -1,12 +1,13 @@
-//! Tests authentication and authorization: closed networks, tokens, owners and TLS.
+//! Tests authentication and authorization: closed networks, access keys, owners and TLS.
 
 mod acme;
 mod admin_token;
 mod bucket_rights;
 pub(crate) mod closed;
-mod key_pair;
+pub(crate) mod keys;
 mod owners;
 mod public_invitation;
+mod root_key;
+mod shared_links;
 mod strangers;
 pub(crate) mod tls;
-pub(crate) mod tokens;

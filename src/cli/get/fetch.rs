@@ -192,8 +192,8 @@ async fn open(node: &Client, wanted: &WantedBlob, range: &Range<u64>) -> Result<
         StatusCode::OK => Ok(BytesAnswer { response, skip: range.start }),
         StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => Err(Setback::Final(Break::Changed)),
         _ => match client::busy(&response) {
-            Some(pause) => Err(Setback::Busy(pause, client::refusal(response).await)),
-            None => Err(Setback::Final(client::refusal(response).await.into())),
+            Some(pause) => Err(Setback::Busy(pause, node.refusal(response).await)),
+            None => Err(Setback::Final(node.refusal(response).await.into())),
         },
     }
 }

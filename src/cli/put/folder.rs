@@ -29,8 +29,6 @@ pub(super) struct FolderUpload<'a> {
     pub(super) sources: Vec<UploadSource>,
     /// The user named one file, and gets its link instead of the folder's.
     pub(super) is_one_file: bool,
-    /// The bucket becomes public when all files are there.
-    pub(super) publishes: bool,
 }
 
 impl FolderUpload<'_> {
@@ -43,13 +41,22 @@ impl FolderUpload<'_> {
             present.inspect_err(|error| screen.note(&format!("sending all files, because the bucket could not be listed: {error}")));
         let sent = self.send(screen, client, order, &present.unwrap_or_default()).await?;
         screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
-        if self.publishes && bucket["public"] == false {
-            bucket = bucket::set_public(client, name, true).await?;
+        let folder = KeyRef { bucket: name.clone(), key: self.to.prefix() };
+        if order.is_public && !bucket::is_public(&bucket, &folder.key) {
+            bucket = bucket::configure(client, &folder, Some(true), None).await?;
         }
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
         screen.line(&(text_of(&bucket, "url") + &escaped(&key)))?;
-        if bucket["needs_token"] == true {
-            screen.note(&format!("the bucket is private; `gossip-cdn bucket public {name}` lets anyone read all its files"));
+        let opens_without_list = self.is_one_file || paths.contains("index.html");
+        let is_public = bucket::is_public(&bucket, &key);
+        if !(is_public && (opens_without_list || bucket["listable"] == true)) && client.is_locked().await? {
+            let path = printable(&format!("{name}/{key}"));
+            screen.note(&match is_public {
+                true => format!("the files are public, but their list is not; `gossip-cdn bucket public {path} --list` publishes it"),
+                false => {
+                    format!("the link needs a key; `gossip-cdn share {path}` prints one that does not, and --public publishes the folder")
+                }
+            });
         }
         Ok(Tally::default())
     }

@@ -86,10 +86,6 @@ pub struct NodeArgs {
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',')]
     pub(super) allow_origin: Vec<String>,
-    /// File with a token that has all rights [default: none; in an open network anybody may write, and in a closed
-    /// network local clients may]
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_WRITE_TOKEN")]
-    pub(super) write_token: Option<PathBuf>,
     /// S3 access key that allows reads, writes and deletes. Setting it disables anonymous writes. Use the same key on
     /// all nodes
     #[arg(long, value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
@@ -101,15 +97,12 @@ pub struct NodeArgs {
     /// Bucket that the node creates when an S3 client first uses it
     #[arg(long, value_name = "NAME", env = "S3_BUCKET")]
     pub(super) s3_bucket: Option<String>,
-    /// In a closed network: also require a token or a shared link to read blobs. Set it on every node
-    #[arg(long, env = "GOSSIP_CDN_PRIVATE", value_parser = BoolishValueParser::new())]
-    pub(super) private: bool,
-    /// In a closed network: anybody may list and read, and also write and delete unless there is a --write-token
-    #[arg(long, env = "GOSSIP_CDN_OPEN_CLIENTS", value_parser = BoolishValueParser::new())]
-    pub(super) open_clients: bool,
-    /// In a closed network: accept tokens sent over plain HTTP from public addresses, where others can read them
-    #[arg(long, env = "GOSSIP_CDN_PLAIN_TOKENS", value_parser = BoolishValueParser::new())]
-    pub(super) plain_tokens: bool,
+    /// On a locked node: make new blobs outside buckets public, unless their upload says otherwise
+    #[arg(long, env = "GOSSIP_CDN_PUBLIC_BLOBS", value_parser = BoolishValueParser::new())]
+    pub(super) public_blobs: bool,
+    /// On a locked node: accept keys sent over plain HTTP from public addresses, where others can read them
+    #[arg(long, env = "GOSSIP_CDN_PLAIN_KEYS", value_parser = BoolishValueParser::new())]
+    pub(super) plain_keys: bool,
     /// Start from a data folder that was copied or restored from a backup. The node keeps its blobs and generates a new
     /// key. Use for one start only
     #[serde(skip)]

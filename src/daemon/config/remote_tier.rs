@@ -57,7 +57,7 @@ impl RemoteTierConfig {
         }
         // App Service names the source of its managed identity without a prefix.
         let is_known = |name: &str| name.starts_with(provider.variables()) || name == "IDENTITY_ENDPOINT";
-        let all = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, Secret(value.into_string().ok()?))));
+        let all = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, Secret::new(value.into_string().ok()?))));
         Ok(Self { provider, bucket: bucket.into(), prefix: prefix.into(), variables: all.filter(|(name, _)| is_known(name)).collect() })
     }
 }
@@ -72,7 +72,7 @@ mod tests {
         let flags = NodeArgs { payloads, s3_key, s3_secret, ..NodeArgs::default() };
         for by_hand in [false, true] {
             match NodeConfig::resolve(flags.clone(), |_| by_hand) {
-                Ok(config) => assert_eq!(config.key_pair.is_some(), by_hand),
+                Ok(config) => assert_eq!(config.root_key.is_some(), by_hand),
                 Err(error) => assert!(error.to_string().contains("--features object-store")),
             }
         }

@@ -3,22 +3,45 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Event;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::{Denial, Exposure, Resource};
 
 use crate::State;
 use crate::auth::Watched;
+use crate::auth::may::AnyKey;
 use crate::errors::HttpError;
 
 /// Streams this node's changes as server-sent events, starting now.
+///
+/// A key that is limited to some buckets receives only the `record` events for uploads to these buckets.
 #[utoipa::path(tag = "node", responses((status = 200, body = EventData, content_type = "text/event-stream",
     description = "Server-sent events of the types `record`, `holder`, `member` and `exchange`, with JSON data. A `holder` event \
         may arrive before the `record` event of its blob. A client that falls 4096 events behind or reads nothing for ten seconds \
         receives a `dropped` event with the reason, and the stream ends.")))]
 #[get("/events")]
-pub(crate) async fn events(request: HttpRequest, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
-    Ok(state.streams.open(Watched::new(service.driver.changes().listen(event), &request, &service)))
+pub(crate) async fn events(
+    AnyKey(principal): AnyKey,
+    request: HttpRequest,
+    service: Data<Service>,
+    state: Data<State>,
+) -> Result<HttpResponse, HttpError> {
+    // A key without the read right on any bucket would never get an event.
+    if principal.issued_key().is_some_and(|key| !key.scope.allows_anywhere(Right::Read)) {
+        return Err(Denial::Lacks(Right::Read).into());
+    }
+    let (sees_all, checker) = (service.allows(&principal, Right::Read, Resource::Node), service.clone());
+    let is_visible = move |change: &EventData| match change {
+        _ if sees_all => true,
+        EventData::Record { id, .. } => {
+            id.parse().is_ok_and(|blob| matches!(checker.authorize(&principal, Right::Read, Resource::Blob(blob)), Ok(Exposure::Private)))
+        }
+        EventData::Holder { .. } | EventData::Member { .. } | EventData::Exchange { .. } => false,
+    };
+    let changes = service.driver.changes().listen(move |change| is_visible(change).then(|| event(change)));
+    Ok(state.streams.open(Watched::new(changes, &request, &service)))
 }
 
 fn event(data: &EventData) -> Event {

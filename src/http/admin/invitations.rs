@@ -17,7 +17,7 @@ use gossip_cdn_server::clock;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth::MayAdmin;
+use crate::auth::may::{MayAdmin, Membership, OwnerKeyExport};
 use crate::errors::{
     HttpError, {self},
 };
@@ -50,7 +50,11 @@ pub(crate) struct InvitationQuery {
     (status = 403, description = "The token lacks the admin right", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/invitations")]
-pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn invite(
+    _may: MayAdmin<Membership>,
+    query: Query<InvitationQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let (nodes, span) = (query.nodes.unwrap_or(1), query.seconds.map_or(USUAL, Duration::from_secs));
     if nodes == 0 || span.is_zero() || span > LONGEST {
         return Err(Error::Invalid(
@@ -92,7 +96,7 @@ pub(crate) async fn invite(_may: MayAdmin, query: Query<InvitationQuery>, servic
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or was asked to expel itself", content_type = "application/problem+json")))]
 #[post("/members/{id}/expel")]
-pub(crate) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn expel(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let id: NodeId = id.parse()?;
     let (key, members) = (owner_key(&service)?, members(&service).await?);
     let member = members.iter().find(|member| member.id == id).ok_or_else(|| errors::unknown_member(id))?;
@@ -109,7 +113,7 @@ pub(crate) async fn expel(_may: MayAdmin, id: Path<String>, service: Data<Servic
     (status = 403, description = "This node does not belong to the founder (the network's creator)", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/owners/{name}/expel")]
-pub(crate) async fn expel_owner(_may: MayAdmin, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let (key, members) = (owner_key(&service)?, members(&service).await?);
     // Two invitations for one name make two guests.
     let guests: BTreeMap<_, _> = members.iter().filter(|member| is_of(member, &name)).map(|member| (member.owner(), member)).collect();
@@ -131,7 +135,7 @@ pub(crate) async fn expel_owner(_may: MayAdmin, name: Path<String>, service: Dat
     (status = 200, description = "The key", body = KeyBackup),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/key/backup")]
-pub(crate) async fn back_up(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn back_up(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
     let key = owner_key(&service)?.backup(entrances(members(&service).await?.iter())).to_string();
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(KeyBackup { key }))

@@ -14,7 +14,7 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::{Error, Service};
 
 use crate::admin::network::before;
-use crate::auth::MayAdmin;
+use crate::auth::may::{MayAdmin, MayRead};
 use crate::errors::{
     HttpError, {self},
 };
@@ -22,7 +22,7 @@ use crate::errors::{
 /// Lists the members that this node knows, including itself.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
 #[get("/members")]
-pub(crate) async fn members(service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let now = (service.wall)();
     let members = service.driver.members().await?;
     let overbooked = admission::overbooked(members.iter().map(|view| &view.member));

@@ -21,12 +21,18 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::State;
 use crate::admin::status;
+use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;
 
 /// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client requests it.
 #[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
 #[get("/metrics")]
-pub(crate) async fn metrics(request: HttpRequest, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn metrics(
+    _may: MayReadMetrics,
+    request: HttpRequest,
+    service: Data<Service>,
+    state: Data<State>,
+) -> Result<HttpResponse, HttpError> {
     let status = service.driver.status().await?;
     let mut registry = Registry::with_prefix("gossip_cdn");
     clients(&mut registry, &service, &state);

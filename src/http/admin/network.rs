@@ -12,6 +12,7 @@ use gossip_cdn_service::Service;
 use tokio::time::Instant;
 
 use crate::State;
+use crate::auth::may::MayRead;
 use crate::errors::HttpError;
 
 /// Lists the members and the status that each one last reported.
@@ -20,7 +21,7 @@ use crate::errors::HttpError;
 /// for the longest time. The field `reported` shows when each member responded.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members, and this node's gossip exchanges in the last minute", body = Map)))]
 #[get("/network")]
-pub(crate) async fn network(service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn network(_may: MayRead, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
     let members = service.driver.members().await?;
     let mut said = state.reports.survey(service.store.identity().id, &service.peers, &members).await;
     let status = service.driver.status().await?;

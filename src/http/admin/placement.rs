@@ -8,7 +8,7 @@ use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth::MayAdmin;
+use crate::auth::may::{MayAdmin, MayRead};
 use crate::errors::HttpError;
 
 /// What to change.
@@ -27,7 +27,7 @@ pub(crate) struct PlacementQuery {
 /// Returns the replication settings, the capacity of each node, and this node's storage usage.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The replication settings and storage usage", body = PlacementResponse)))]
 #[get("/-/placement")]
-pub(crate) async fn placement(service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn placement(_may: MayRead, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     Ok(answer(&service).await?)
 }
 

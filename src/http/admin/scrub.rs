@@ -8,7 +8,7 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_store::ScrubState;
 
 use crate::State;
-use crate::auth::MayAdmin;
+use crate::auth::may::MayAdmin;
 use crate::errors::HttpError;
 
 /// The progress of a scrub, for clients.

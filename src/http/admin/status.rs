@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::web::Data;
-use actix_web::{HttpResponse, get};
+use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
@@ -16,8 +16,11 @@ use gossip_cdn_service::Service;
 use gossip_cdn_store::{Store, TrafficCounts};
 
 use crate::State;
-use crate::auth::MayWrite;
+use crate::auth;
+use crate::auth::may::{MayCreate, MayRead};
 use crate::errors::HttpError;
+use gossip_cdn_runtime::gossip;
+use gossip_cdn_service::auth::Exposure;
 
 fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
     let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();
@@ -95,7 +98,19 @@ pub(crate) fn misbehaviour_by_kind(state: &State, told: &Status) -> BTreeMap<&'s
 /// Shows the status of this node.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The status of this node", body = StatusResponse)))]
 #[get("/status")]
-pub(crate) async fn status(may_write: Option<MayWrite>, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn status(
+    may_read: Result<MayRead, HttpError>,
+    may_write: Option<MayCreate>,
+    request: HttpRequest,
+    service: Data<Service>,
+    state: Data<State>,
+) -> Result<HttpResponse, HttpError> {
+    // Other members may read the status too. They authenticate with their node keys.
+    match (may_read, gossip::caller_of(&request)) {
+        (Err(_), Some(node)) if service.driver.admits(node).await? => auth::allow(&request, Exposure::Private),
+        (Err(denied), _) => return Err(denied),
+        (Ok(_), _) => {}
+    }
     let told = service.driver.status().await?;
     let usage = service.store.usage();
     let misbehaviour = misbehaviour(&state, &told);
@@ -108,7 +123,7 @@ pub(crate) async fn status(may_write: Option<MayWrite>, service: Data<Service>, 
         version: env!("CARGO_PKG_VERSION"),
         incarnation: told.incarnation,
         may_write: may_write.is_some(),
-        plain_tokens: service.auth.plain_tokens.get(),
+        plain_keys: service.auth.plain_keys.get(),
         signatures_verified: service.auth.signatures_verified.get(),
         uptime: state.started.elapsed().as_secs(),
         records: told.root.count,

@@ -1,12 +1,12 @@
 //! Routes that delete blobs. A delete writes a tombstone (a deletion marker), which replaces all versions that this
 //! node has seen.
 
-use actix_web::web::{Data, Path, ReqData};
+use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_service::{Error, Service};
 
-use crate::auth::MayDelete;
+use crate::auth::may::{May, MayDelete};
 use crate::blobs::upload;
 use crate::errors::{HttpError, other_name};
 
@@ -20,13 +20,8 @@ use crate::errors::{HttpError, other_name};
         (status = 504, description = "The conditional write timed out waiting for consensus; it may still succeed", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}")]
-pub(crate) async fn delete(
-    _may: MayDelete,
-    request: HttpRequest,
-    blob: ReqData<BlobId>,
-    service: Data<Service>,
-) -> Result<HttpResponse, HttpError> {
-    Ok(remove(&request, &service, *blob, None).await?)
+pub(crate) async fn delete(May(blob): MayDelete<BlobId>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    Ok(remove(&request, &service, blob, None).await?)
 }
 
 /// Deletes a blob, using a URL that includes the file name.
@@ -37,13 +32,13 @@ pub(crate) async fn delete(
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}/{name}")]
 pub(crate) async fn delete_named(
-    _may: MayDelete,
+    May(blob): MayDelete<BlobId>,
     request: HttpRequest,
-    blob: ReqData<BlobId>,
+
     path: Path<(String, String)>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(remove(&request, &service, *blob, Some(&path.1)).await?)
+    Ok(remove(&request, &service, blob, Some(&path.1)).await?)
 }
 
 pub(crate) async fn remove(request: &HttpRequest, service: &Service, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Error> {

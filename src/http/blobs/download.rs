@@ -18,7 +18,7 @@ use actix_web::body::{BoxBody, MessageBody as _, SizedStream};
 use actix_web::guard::GuardContext;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
-use actix_web::web::{Bytes, Data, Path, Query, ReqData};
+use actix_web::web::{Bytes, Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::store::Store as _;
@@ -34,6 +34,7 @@ use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use crate::auth::may::{Anybody, May, MayRead};
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
 use crate::errors::{HttpError, other_name};
 use crate::syntax::byteranges::Framing;
@@ -69,12 +70,13 @@ pub(crate) struct DownloadQuery {
         (status = 503, description = "The content is not stored on this node, and the nodes that store it are not responding", content_type = "application/problem+json")))]
 #[route("/blobs/{id}", method = "GET", method = "HEAD")]
 pub(crate) async fn download(
+    May(blob): MayRead<BlobId>,
     request: HttpRequest,
-    blob: ReqData<BlobId>,
+
     query: Query<DownloadQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    serve(&request, &service, *blob, None, &query, ContentPolicy::Blob).await.map_err(shared)
+    serve(&request, &service, blob, None, &query, ContentPolicy::Blob).await.map_err(shared)
 }
 
 /// Downloads a blob, using a URL that includes the file name.
@@ -83,13 +85,14 @@ pub(crate) async fn download(
         (status = 404, description = "The blob does not exist, or the file name in the URL does not match", content_type = "application/problem+json")))]
 #[route("/blobs/{id}/{name}", method = "GET", method = "HEAD", guard = "names_a_file")]
 pub(crate) async fn download_named(
+    May(blob): MayRead<BlobId>,
     request: HttpRequest,
-    blob: ReqData<BlobId>,
+
     path: Path<(String, String)>,
     query: Query<DownloadQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    serve(&request, &service, *blob, Some(&path.1), &query, ContentPolicy::Blob).await.map_err(shared)
+    serve(&request, &service, blob, Some(&path.1), &query, ContentPolicy::Blob).await.map_err(shared)
 }
 
 /// Keeps `/blobs/{id}/versions` and the like for their own routes.
@@ -104,8 +107,7 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
     responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
         (status = 404, description = "The blob does not exist, or its link does not end in a file name", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/")]
-pub(crate) async fn index(blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let blob = blob.into_inner();
+pub(crate) async fn index(May(blob): MayRead<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?;
     let name = record.as_ref().and_then(|record| record.winner()?.content.payload()?.file_name.as_deref());
     let name = name.ok_or(Error::UnknownBlob)?;
@@ -132,7 +134,7 @@ pub(crate) fn shared(error: Error) -> HttpError {
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
     responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/blobs/{id}")]
-pub(crate) async fn preflight() -> HttpResponse {
+pub(crate) async fn preflight(_may: Anybody) -> HttpResponse {
     allowed()
 }
 
@@ -140,7 +142,7 @@ pub(crate) async fn preflight() -> HttpResponse {
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name")),
     responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/blobs/{id}/{name}")]
-pub(crate) async fn preflight_named() -> HttpResponse {
+pub(crate) async fn preflight_named(_may: Anybody) -> HttpResponse {
     allowed()
 }
 

@@ -1,7 +1,7 @@
 //! Two routes that describe a blob: `/holders` lists the nodes that store its content, and `/qr` renders its URL as a
 //! QR code.
 
-use actix_web::web::{Data, ReqData};
+use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_schema::blobs::{Holder, HoldersResponse};
@@ -10,7 +10,8 @@ use gossip_cdn_service::{Error, Service};
 use qrcode::QrCode;
 use qrcode::render::svg;
 
-use crate::auth::{MayRead, share_of};
+use crate::auth::link_query;
+use crate::auth::may::{May, MayRead};
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
@@ -20,8 +21,8 @@ use crate::links::origin_of;
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
         (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/holders")]
-pub(crate) async fn holders(_may: MayRead, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let blob = live(&service, *blob).await?;
+pub(crate) async fn holders(_may: MayRead, May(blob): MayRead<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let blob = live(&service, blob).await?;
     let found = service.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
     let copies = service.replication_factor().await?;
     let answer = HoldersResponse {
@@ -43,9 +44,9 @@ pub(crate) async fn holders(_may: MayRead, blob: ReqData<BlobId>, service: Data<
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
         (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/qr")]
-pub(crate) async fn qr(request: HttpRequest, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let blob = live(&service, *blob).await?;
-    let query = share_of(&request)?.map(|share| format!("?{share}")).unwrap_or_default();
+pub(crate) async fn qr(May(blob): MayRead<BlobId>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let blob = live(&service, blob).await?;
+    let query = link_query(&request).map(|query| format!("?{query}")).unwrap_or_default();
     let code = QrCode::new(link(&origin_of(&request, &service.settings), blob, None) + &query).map_err(Error::internal)?;
     let image = code.render::<svg::Color<'_>>().min_dimensions(256, 256).build();
     Ok(HttpResponse::Ok()

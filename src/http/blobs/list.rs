@@ -9,6 +9,7 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{ListQuery, Order, Which};
 use serde::Deserialize;
 
+use crate::auth::may::MayRead;
 use crate::blobs::download::is_set;
 use crate::errors::HttpError;
 use crate::links::origin_of;
@@ -44,7 +45,12 @@ pub(crate) struct ListParams {
 #[utoipa::path(tag = "blobs", params(ListParams), responses((status = 200, description = "A page of blobs", body = Page),
     (status = 400, description = "Unknown sort order, or the cursor belongs to another list", content_type = "application/problem+json")))]
 #[get("/blobs")]
-pub(crate) async fn list(request: HttpRequest, wish: Query<ListParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list(
+    _may: MayRead,
+    request: HttpRequest,
+    wish: Query<ListParams>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let is_counted = wish.copies.as_deref().is_some_and(is_set);
     let query = query(wish.into_inner())?;
     let page = service.store.list(&query)?;

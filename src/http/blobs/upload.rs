@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use actix_multipart::{Field, Multipart};
 use actix_web::http::header::{self, ContentDisposition, HeaderMap};
-use actix_web::web::{Data, Path, Payload, Query, ReqData};
-use actix_web::{FromRequest, HttpRequest, HttpResponse, dev, post, put};
+use actix_web::web::{Data, Path, Payload, Query};
+use actix_web::{FromRequest, HttpMessage as _, HttpRequest, HttpResponse, dev, post, put};
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::model::grant::link::PARAMETER;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, Sha256Digest, VersionId, wire};
@@ -21,19 +23,21 @@ use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
+use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
-use gossip_cdn_service::auth::UploadQuota;
+use gossip_cdn_service::auth::{Principal, Resource, Shared, UploadQuota};
 use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
 use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth::{self, MayWrite};
+use crate::auth;
+use crate::auth::may::{May, MayCreate};
 use crate::errors::refuse_upload;
 use crate::links::origin_of;
 use crate::syntax::disposition::clean_name;
 use crate::syntax::{accept, conditional, digests};
-use crate::{body, page};
+use crate::{body, page, shares};
 
 /// The path of [`put_named`].
 pub(crate) const NAMED: &str = "/{file_name}";
@@ -60,9 +64,22 @@ pub(crate) struct UploadQuery {
     from_version: Option<String>,
     /// Delays the response by up to one second, until the write is visible on every live node. No value is needed.
     visible: Option<String>,
+    /// Whether everybody may read the blob, even on a locked node. By default a new blob is private, unless the node
+    /// runs with --public-blobs, and a replaced blob stays as it was. Objects follow the settings of their bucket.
+    public: Option<String>,
 }
 
 impl UploadQuery {
+    /// Whether a blob outside buckets becomes public. `before` is the payload that it replaces.
+    fn is_public(&self, service: &Service, before: Option<&PayloadRecord>) -> Result<bool, Error> {
+        match self.public.as_deref() {
+            None => Ok(before.map_or(service.settings.public_blobs, |before| before.is_public)),
+            Some("" | "true" | "1") => Ok(true),
+            Some("false" | "0") => Ok(false),
+            Some(_) => Err(Error::Invalid("bad-query", "The public parameter must be true or false.".to_owned())),
+        }
+    }
+
     fn copies(&self) -> Result<Copies, Error> {
         let wanted = self.copies.unwrap_or(1);
         if !(1..=wire::MAX_MEMBERS).contains(&wanted) {
@@ -117,7 +134,7 @@ impl Upload {
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(Uploaded))]
 #[put("/{file_name}")]
-pub(crate) async fn put_named(_may: MayWrite, name: Path<String>, upload: Upload) -> HttpResponse {
+pub(crate) async fn put_named(_may: MayCreate, name: Path<String>, upload: Upload) -> HttpResponse {
     if upload.request.path() == "/blobs" {
         let detail = "/blobs is a reserved path. Use PUT / to create a blob, or PUT /?name=blobs to create one with that name.";
         return upload.refuse(Error::Invalid("own-path", detail.to_owned()));
@@ -129,7 +146,7 @@ pub(crate) async fn put_named(_may: MayWrite, name: Path<String>, upload: Upload
 #[utoipa::path(tag = "blobs", params(UploadQuery), request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(Uploaded))]
 #[put("/")]
-pub(crate) async fn put_unnamed(_may: MayWrite, upload: Upload) -> HttpResponse {
+pub(crate) async fn put_unnamed(_may: MayCreate, upload: Upload) -> HttpResponse {
     upload.store(Target::default()).await
 }
 
@@ -138,7 +155,7 @@ pub(crate) async fn put_unnamed(_may: MayWrite, upload: Upload) -> HttpResponse 
     request_body(content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "multipart/form-data"))),
     responses(Uploaded))]
 #[post("/blobs")]
-pub(crate) async fn post(_may: MayWrite, upload: Upload) -> HttpResponse {
+pub(crate) async fn post(_may: MayCreate, upload: Upload) -> HttpResponse {
     let declared = content_type(upload.request.headers()).unwrap_or_default();
     let is_form = declared.is_some_and(|text| essence(text) == "multipart/form-data");
     if is_form { form(&upload).await.unwrap_or_else(|error| upload.refuse(error)) } else { upload.store(Target::default()).await }
@@ -155,8 +172,8 @@ pub(crate) async fn post(_may: MayWrite, upload: Upload) -> HttpResponse {
         (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/blobs/{id}")]
-pub(crate) async fn put(_may: MayWrite, blob: ReqData<BlobId>, upload: Upload) -> HttpResponse {
-    upload.store(Target { blob: Some(*blob), ..Target::default() }).await
+pub(crate) async fn put(May(blob): MayCreate<BlobId>, upload: Upload) -> HttpResponse {
+    upload.store(Target { blob: Some(blob), ..Target::default() }).await
 }
 
 /// Creates or replaces a blob, and sets its file name from the URL.
@@ -166,8 +183,8 @@ pub(crate) async fn put(_may: MayWrite, blob: ReqData<BlobId>, upload: Upload) -
         (status = 200, description = "The existing blob was replaced", body = BlobResponse),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/blobs/{id}/{name}")]
-pub(crate) async fn replace_named(_may: MayWrite, blob: ReqData<BlobId>, path: Path<(String, String)>, upload: Upload) -> HttpResponse {
-    upload.store(Target { blob: Some(*blob), name: Some(path.into_inner().1), object: None }).await
+pub(crate) async fn replace_named(May(blob): MayCreate<BlobId>, path: Path<(String, String)>, upload: Upload) -> HttpResponse {
+    upload.store(Target { blob: Some(blob), name: Some(path.into_inner().1), object: None }).await
 }
 
 /// The answers to an upload of new blobs, for the OpenAPI description.
@@ -198,6 +215,10 @@ pub(crate) struct Target {
 async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     let Upload { request, query, service, body } = upload;
     let (headers, copies) = (request.headers(), upload.copies().await?);
+    if query.public.is_some() && (target.object.is_some() || query.from_version.is_some()) {
+        let detail = "The public parameter works only when uploading a blob outside buckets. For objects, use `gossip-cdn bucket public`.";
+        return Err(Error::Invalid("bad-query", detail.to_owned()));
+    }
     if let Some(version) = &query.from_version {
         if let (Some(blob), None) = (target.blob, &target.name) {
             return restore(upload, blob, version, copies).await;
@@ -216,10 +237,11 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
         Some(object) => (None, TypeDetector::new(declared, Some(base_name(&object.key)))?),
         None => refuse_coding(headers).and_then(|()| named(file_name(given.as_deref())?, declared, before))?,
     };
+    let (is_public, author) = (target.object.is_none() && query.is_public(service, before)?, auth::principal(request));
 
     let length = content_length(headers).unwrap_or_default();
     service.blobs.check_size(length)?;
-    let mut quota = UploadQuota::of(&auth::principal(request), service, length).await?;
+    let mut quota = UploadQuota::of(&author, service, length).await?;
     let permit = service.blobs.admit(length).await?;
     let client_timeout = service.settings.client_timeout;
     let bytes = body.clone().map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
@@ -230,13 +252,13 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     if let Some(object) = &target.object {
         service.buckets.make(&object.bucket).await?;
     }
-    let arrived = Arrived { stored, media_type: detector.media_type(), file_name, object: target.object };
+    let arrived = Arrived { stored, media_type: detector.media_type(), file_name, object: target.object, is_public, author };
     let written = service.blobs.publish(target.blob, vec![arrived], condition, copies).await?;
-    Ok(answer(upload, &written).await)
+    answer(upload, &written).await
 }
 
 async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
-    let Upload { request, service, body, .. } = upload;
+    let Upload { request, query, service, body } = upload;
     let (headers, copies) = (request.headers(), upload.copies().await?);
     refuse_partial(headers)?;
     refuse_coding(headers)?;
@@ -244,11 +266,12 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let client_timeout = service.settings.client_timeout;
     // The length of a form is more than that of its files.
-    let mut quota = UploadQuota::of(&auth::principal(request), service, 0).await?;
+    let (is_public, author) = (query.is_public(service, None)?, auth::principal(request));
+    let mut quota = UploadQuota::of(&author, service, 0).await?;
     let permit = service.blobs.admit(content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body.clone() } else { body.clone().digested() };
-    let arrived = files(service, Multipart::new(headers, body.clone()), &mut quota).await?;
+    let arrived = files(service, Multipart::new(headers, body.clone()), &mut quota, is_public, &author).await?;
     body::finish(&mut body, client_timeout).await?;
     body.digest().map_or(Ok(()), |found| check_digest(&expected, found))?;
     drop(permit);
@@ -257,11 +280,17 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     }
     quota.charge(service).await?;
     let written = service.blobs.publish(None, arrived, condition, copies).await?;
-    Ok(answer(upload, &written).await)
+    answer(upload, &written).await
 }
 
 /// Receives every file of a form; other fields are read and dropped.
-async fn files(service: &Service, mut form: Multipart, quota: &mut UploadQuota) -> Result<Vec<Arrived>, Error> {
+async fn files(
+    service: &Service,
+    mut form: Multipart,
+    quota: &mut UploadQuota,
+    is_public: bool,
+    author: &Principal,
+) -> Result<Vec<Arrived>, Error> {
     let client_timeout = service.settings.client_timeout;
     let mut arrived = Vec::new();
     while let Some(mut field) = form.try_next().await.map_err(|error| body::bad_form(error, client_timeout))? {
@@ -280,7 +309,7 @@ async fn files(service: &Service, mut form: Multipart, quota: &mut UploadQuota) 
         let bytes = (&mut field).map_err(|error| body::bad_form(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
         let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
         check_digest(&expected, stored.sha256)?;
-        arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None });
+        arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None, is_public, author: author.clone() });
     }
     Ok(arrived)
 }
@@ -293,6 +322,8 @@ fn part_name(field: &Field) -> Option<String> {
 
 async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -> Result<HttpResponse, Error> {
     let (Upload { request, service, .. }, mut body) = (upload, upload.body.clone());
+    // The response describes the restored version, which the client has not sent.
+    [Right::Write, Right::Read].into_iter().try_for_each(|right| auth::check(request, right, Resource::Blob(blob)))?;
     let version = version.parse::<VersionId>()?;
     let condition = condition(request.headers(), service, Some(blob))?;
     let client_timeout = service.settings.client_timeout;
@@ -305,15 +336,15 @@ async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -
         }
     }
     let written = service.blobs.restore(blob, version, &condition, copies).await?;
-    Ok(answer(upload, &[written]).await)
+    answer(upload, &[written]).await
 }
 
-async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Written]) -> HttpResponse {
+async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Written]) -> Result<HttpResponse, Error> {
     if query.visible.is_some() {
         join_all(written.iter().map(|written| service.blobs.make_visible(written.blob))).await;
     }
-    let (origin, now) = (origin_of(request, &service.settings), (service.wall)());
-    let link_of = |written: &Written| link_of(&origin, written.blob, written.payload.as_ref());
+    let origin = origin_of(request, &service.settings);
+    let described = written.iter().map(|written| describe(request, service, &origin, written, query)).collect::<Result<Vec<_>, _>>()?;
     let mut answer = if written.iter().any(|written| Some(written.copies) < query.copies) {
         HttpResponse::Accepted()
     } else if written.iter().all(|written| written.replaced) {
@@ -323,26 +354,38 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
     };
     answer.insert_header((header::VARY, "Accept")).insert_header((header::CACHE_CONTROL, "no-store"));
     if let [written] = written {
-        let location = if written.blob.is_of_key() { link_of(written) } else { link(&origin, written.blob, None) };
+        let location = if written.blob.is_of_key() {
+            link_of(&origin, written.blob, written.payload.as_ref())
+        } else {
+            link(&origin, written.blob, None)
+        };
         answer.insert_header((header::LOCATION, location)).insert_header(("Version", written.version.to_string()));
         if let Some(payload) = &written.payload {
             answer.insert_header((header::ETAG, gossip_cdn_schema::headers::entity_tag(&payload.hash)));
         }
     }
-    let describe = |written: &Written| {
-        let mut described = BlobResponse::new(&origin, written.blob, written.version, written.payload.as_ref(), now);
-        described.copies = query.copies.map(|_| written.copies);
-        described
-    };
-    match (accept::form(request.headers()), written) {
-        (accept::Form::Json, [written]) => answer.json(describe(written)),
-        (accept::Form::Json, written) => answer.json(written.iter().map(describe).collect::<Vec<_>>()),
-        (accept::Form::Html, written) => page::uploaded(answer, &written.iter().map(describe).collect::<Vec<_>>()),
-        (accept::Form::Link, written) => {
-            let links: String = written.iter().map(|written| format!("{}\n", link_of(written))).collect();
-            answer.content_type("text/plain; charset=utf-8").body(links)
+    Ok(match (accept::form(request.headers()), &described[..]) {
+        (accept::Form::Json, [blob]) => answer.json(blob),
+        (accept::Form::Json, blobs) => answer.json(blobs),
+        (accept::Form::Html, blobs) => page::uploaded(answer, blobs),
+        (accept::Form::Link, blobs) => {
+            answer.content_type("text/plain; charset=utf-8").body(blobs.iter().map(|blob| format!("{}\n", blob.url)).collect::<String>())
         }
+    })
+}
+
+/// Describes a written blob. A private blob outside buckets gets a shared link, so that a browser can open it.
+fn describe(request: &HttpRequest, service: &Service, origin: &str, written: &Written, query: &UploadQuery) -> Result<BlobResponse, Error> {
+    let mut described = BlobResponse::new(origin, written.blob, written.version, written.payload.as_ref(), (service.wall)());
+    described.copies = query.copies.map(|_| written.copies);
+    let is_private =
+        service.settings.is_locked && written.payload.as_ref().is_some_and(|payload| payload.object.is_none() && !payload.is_public);
+    // If the client chose the GUID, the link could open what others write to it.
+    if is_private && (!request.extensions().contains::<BlobId>() || auth::may_read_target(request)) {
+        let token = service.create_link(&auth::principal(request), &Shared::Blob(written.blob), shares::WEEK)?;
+        (described.url, described.until) = (format!("{}?{PARAMETER}={token}", described.url), Some(rfc3339(token.claims.until)));
     }
+    Ok(described)
 }
 
 /// The preconditions. If one already fails, the client gets its answer before the body is read. The core checks them
@@ -463,8 +506,15 @@ mod tests {
     #[test]
     fn a_replacement_keeps_what_it_does_not_say() {
         let (hash, sha256) = (gossip_cdn_protocol::ContentHash([0; 32]), Sha256Digest([0; 32]));
-        let before =
-            PayloadRecord { hash, sha256, size: 1, media_type: "video/webm".into(), file_name: Some("a.webm".into()), object: None };
+        let before = PayloadRecord {
+            hash,
+            sha256,
+            size: 1,
+            media_type: "video/webm".into(),
+            file_name: Some("a.webm".into()),
+            object: None,
+            is_public: false,
+        };
         let of = |name: Option<&str>, declared| {
             let (name, detector) = named(name.map(Into::into), declared, Some(&before)).ok().unwrap();
             (name.unwrap(), detector.media_type())
@@ -494,7 +544,8 @@ mod tests {
 
     #[test]
     fn copies_and_timeout_are_bounded() {
-        let read = |copies, timeout| UploadQuery { name: None, copies, timeout, from_version: None, visible: None }.copies().ok();
+        let read =
+            |copies, timeout| UploadQuery { name: None, copies, timeout, from_version: None, visible: None, public: None }.copies().ok();
         assert_eq!(read(None, None).map(|copies| copies.wanted), Some(1));
         assert_eq!(read(Some(3), Some(0.5)).map(|copies| copies.timeout), Some(Duration::from_millis(500)));
         for (copies, timeout) in [(Some(0), None), (Some(usize::MAX), None), (None, Some(-1.0)), (None, Some(f64::NAN)), (None, Some(1e9))]

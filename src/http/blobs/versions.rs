@@ -1,12 +1,15 @@
 //! `GET /blobs/{id}/versions`, which lists a blob's concurrent versions and explains which one won the conflict.
 
-use actix_web::web::{Data, ReqData};
+use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::{BlobId, Record};
 use gossip_cdn_schema::blobs::{LiveVersion, Versions};
 use gossip_cdn_schema::links::link_of;
+use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::{Error, Service};
 
+use crate::auth::may::{May, MayRead};
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
@@ -15,8 +18,7 @@ use crate::links::origin_of;
     responses((status = 200, description = "The versions, starting with the current one", body = Versions),
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/versions")]
-pub(crate) async fn versions(request: HttpRequest, blob: ReqData<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let blob = blob.into_inner();
+pub(crate) async fn versions(May(blob): MayRead<BlobId>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let winner = record.winner().ok_or(Error::UnknownBlob)?;
     let named = winner.content.payload().filter(|_| !service.is_foreign_object(blob));
@@ -26,6 +28,7 @@ pub(crate) async fn versions(request: HttpRequest, blob: ReqData<BlobId>, servic
         url: link_of(&origin_of(&request, &service.settings), blob, named),
         winner: winner.id().to_string(),
         reason: reason(&record),
+        public: !service.settings.is_locked || service.allows(&Principal::Anonymous, Right::Read, Resource::Blob(blob)),
         versions: record.versions().iter().map(|version| LiveVersion::new(blob, version, now)).collect(),
     };
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(answer))

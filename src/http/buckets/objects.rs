@@ -3,7 +3,7 @@
 
 use actix_web::guard::{self, GuardContext};
 use actix_web::http::header::HeaderMap;
-use actix_web::web::{self, Data, ReqData};
+use actix_web::web::{self, Data};
 use actix_web::{HttpRequest, HttpResponse, Route, delete, options, put, route};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::blobs::BlobResponse;
@@ -11,7 +11,7 @@ use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::{Error, Service, objects};
 
-use crate::auth::{MayDelete, MayWrite};
+use crate::auth::may::{Anybody, May, MayCreate, MayDelete, MayRead};
 use crate::blobs::download::{self, DownloadQuery};
 use crate::blobs::upload::{Target, Upload, UploadQuery};
 use crate::buckets::keys::KeyPath;
@@ -44,8 +44,8 @@ fn names_a_key(request: &GuardContext<'_>) -> bool {
         (status = 404, description = "The object does not exist. The body is the bucket's 404.html, if there is one"),
         (status = 410, description = "The object has been deleted", content_type = "application/problem+json")))]
 #[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
-pub(crate) async fn read_object(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    read(request, path, service).await
+pub(crate) async fn read_object(may: MayRead<KeyPath>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    read(may, request, service).await
 }
 
 /// The same for `/BUCKET` without a slash.
@@ -53,7 +53,7 @@ pub(crate) fn read_bucket() -> Route {
     web::route().guard(guard::Any(guard::Get()).or(guard::Head())).guard(guard::fn_guard(names_a_key)).to(read)
 }
 
-async fn read(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+async fn read(May(path): MayRead<KeyPath>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     site::answer(&request, &service, &path, ContentPolicy::Sandbox).await.map_err(download::shared)
 }
 
@@ -61,7 +61,7 @@ async fn read(request: HttpRequest, path: ReqData<KeyPath>, service: Data<Servic
 #[utoipa::path(tag = "buckets", params(KeyParams),
     responses((status = 204, description = "The cross-origin (CORS) requests that are allowed")))]
 #[options("/{bucket}/{key:.*}", guard = "names_a_key")]
-pub(crate) async fn preflight_object() -> HttpResponse {
+pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
     download::allowed()
 }
 
@@ -76,7 +76,7 @@ pub(crate) async fn preflight_object() -> HttpResponse {
         (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
-pub(crate) async fn put_object(_may: MayWrite, path: ReqData<KeyPath>, upload: Upload) -> HttpResponse {
+pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) -> HttpResponse {
     match object(&path, upload.request.headers()) {
         Ok(object) => upload.store(Target { blob: Some(path.id()), name: None, object: Some(Box::new(object)) }).await,
         Err(error) => upload.refuse(error),
@@ -91,9 +91,8 @@ pub(crate) async fn put_object(_may: MayWrite, path: ReqData<KeyPath>, upload: U
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn delete_object(
-    _may: MayDelete,
+    May(path): MayDelete<KeyPath>,
     request: HttpRequest,
-    path: ReqData<KeyPath>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     if path.key.is_empty() {

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::State;
 use crate::auth::Watched;
+use crate::auth::may::MayRead;
 use crate::errors::HttpError;
 use crate::messages::{describe, index_of};
 
@@ -44,6 +45,7 @@ pub(crate) struct Start {
         (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/messages/stream")]
 pub(crate) async fn follow(
+    _may: MayRead,
     request: HttpRequest,
     start: Query<Start>,
     service: Data<Service>,

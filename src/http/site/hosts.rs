@@ -11,10 +11,12 @@ use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
 
+use crate::auth::may::Target as _;
 use crate::blobs::download;
 use crate::buckets::keys::KeyPath;
 use crate::errors::HttpError;
 use crate::{auth, page};
+use gossip_cdn_protocol::model::grant::scope::Right;
 
 /// A request to the name of a bucket.
 pub struct Site<'request> {
@@ -52,9 +54,10 @@ async fn answer(request: &HttpRequest, service: &Data<Service>, bucket: &str) ->
         return page::ASSETS.answer(request, name).map_err(HttpError);
     }
     let path = KeyPath::new(service.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
-    let exposure = auth::admit(request, service, Some(&path), None).await?;
+    auth::admit(request, service, Some(path.clone()), None).await?;
+    auth::check(request, Right::Read, path.resource())?;
     let answer = super::answer(request, service, &path, ContentPolicy::Site).await;
     let mut answer = answer.map_err(download::shared).unwrap_or_else(HttpResponse::from_error);
-    auth::confine(exposure, answer.headers_mut());
+    auth::finish(request, &mut answer);
     Ok(answer)
 }

@@ -127,7 +127,8 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
     }
     let payload = version.content.payload();
     let object = payload.and_then(|payload| payload.object.as_deref());
-    number(hasher, u64::from(payload.is_some()) | u64::from(!version.more.is_empty()) << 1 | u64::from(object.is_some()) << 2);
+    let flags = [payload.is_some(), !version.more.is_empty(), object.is_some(), payload.is_some_and(|payload| payload.is_public)];
+    number(hasher, flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag)));
     if let Some(payload) = payload {
         hasher.update(&payload.hash.0);
         number(hasher, payload.size);

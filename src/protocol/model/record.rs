@@ -175,6 +175,7 @@ pub(crate) mod tests {
             media_type: "text/plain".into(),
             file_name: None,
             object: None,
+            is_public: false,
         })
     }
 

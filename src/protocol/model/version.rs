@@ -94,6 +94,9 @@ pub struct Payload {
     /// Its bucket and key, if it has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<Box<Object>>,
+    /// Whether a locked node serves this blob without a key. Objects follow the settings of their bucket instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", rename = "public")]
+    pub is_public: bool,
 }
 
 /// One write of one blob.

@@ -265,7 +265,7 @@ impl<S: Store> Node<S> {
             }
             (Purpose::Rumors(peer), Answer::Taken(_)) => self.rumor_queues.on_ended(peer, true),
             (Purpose::Show(peer), Answer::Taken(_)) => self.visibility.on_ended(peer, true, out),
-            (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.entries, out),
+            (Purpose::Grants(peer), Answer::Grants(grants)) => self.merge_ledger(peer, grants.ledger, out),
             (Purpose::Acks(_), Answer::Taken(_)) => {}
             (Purpose::Holds(peer, call), Answer::Holds(answer)) => self.on_search_answer(call, Some(peer).filter(|_| answer.holds), out),
             (purpose, _) => {

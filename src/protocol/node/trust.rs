@@ -27,8 +27,9 @@ use crate::io::{Event, ForgetError, Misbehaviour, Outbox, Output, Persist, Reply
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, NotAdmitted, Scope};
 use crate::model::calls::{ClientCall, Target};
-use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerEntry};
-use crate::model::grant::{Grant, Invalid};
+use crate::model::grant::ledger::{Ledger, LedgerChange};
+use crate::model::grant::link::LinkToken;
+use crate::model::grant::{Invalid, IssuedKey};
 use crate::model::horizon::{Horizon, MODEST};
 use crate::model::ids::{BlobId, NodeId, PublicKey};
 use crate::model::member::{Member, MemberState};
@@ -317,34 +318,35 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// The grants that this node knows.
+    /// The access keys and revocations that this node knows.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// The keys with which a node may have signed tokens and links that hold here, the present one last.
-    pub fn issuer_keys(&self, issuer: NodeId) -> Result<Vec<PublicKey>, Invalid> {
-        match self.membership.member(issuer) {
-            Some(member) if self.is_own(issuer) => Ok(member.keys().collect()),
-            Some(member) if member.is_expelled() => Err(Invalid::IssuerExpelled),
+    /// The public keys with which a node may have signed shared links that are valid here.
+    pub fn signer_keys(&self, signer: NodeId) -> Result<Vec<PublicKey>, Invalid> {
+        match self.membership.member(signer) {
+            Some(member) if self.is_own(signer) => Ok(member.keys().collect()),
+            Some(member) if member.is_expelled() => Err(Invalid::Exposed),
             Some(_) | None => Err(Invalid::Foreign),
         }
     }
 
-    /// The keys that may have signed the token of a grant. A replaced key counts only for grants in the ledger, where
-    /// an administrator sees them and can revoke them.
-    pub fn token_keys(&self, grant: &Grant) -> Result<Vec<PublicKey>, Invalid> {
-        let mut keys = self.issuer_keys(grant.issuer)?;
-        let is_listed = self.ledger.entry(grant.id).is_some_and(|entry| entry.grant == *grant);
-        Ok(if is_listed { keys } else { Vec::from_iter(keys.pop()) })
+    /// Checks that a key from the ledger is valid now. The caller checks the client's secret.
+    pub fn check_key(&self, key: &IssuedKey, now: Now) -> Result<(), Invalid> {
+        if now.wall >= key.until {
+            return Err(Invalid::Expired(key.until));
+        }
+        if key.expulsions < self.expulsions() { Err(Invalid::Exposed) } else { Ok(()) }
     }
 
-    /// Checks that a grant holds now. The caller checks the client's signature or secret.
-    pub fn check_grant(&self, grant: &Grant, now: Now) -> Result<(), Invalid> {
-        self.issuer_keys(grant.issuer)?;
-        self.ledger.check(grant, now.wall)?;
-        let pair = self.ledger.entry(grant.id).and_then(|entry| entry.pair.as_ref());
-        if pair.is_some_and(|pair| pair.expulsions < self.expulsions()) { Err(Invalid::Exposed) } else { Ok(()) }
+    /// Checks that a link has neither expired nor been revoked. The caller checks its signature and its creator.
+    pub fn check_link(&self, token: &LinkToken, now: Now) -> Result<(), Invalid> {
+        let until = token.claims.until;
+        if now.wall >= until {
+            return Err(Invalid::Expired(until));
+        }
+        if self.ledger.is_revoked(token.id(), until) { Err(Invalid::Revoked) } else { Ok(()) }
     }
 
     /// How many nodes of this node's owner were expelled.
@@ -363,7 +365,7 @@ impl<S: Store> Node<S> {
         if let Err(error) = self.ledger.apply(change, self.id(), now.wall) {
             return out.push(Output::Reply(call, Reply::Ledger(Err(error))));
         }
-        let persist = Persist { ledger: Some(self.ledger.entries()), may_wait: is_charge, ..Persist::default() };
+        let persist = Persist { ledger: Some(self.ledger.clone()), may_wait: is_charge, ..Persist::default() };
         if is_charge {
             // The client's write follows this persist, so the count is durable when the write is.
             self.persist(persist, After::default(), out);
@@ -382,7 +384,7 @@ impl<S: Store> Node<S> {
     /// Sends the ledger to a peer, if the peer may know it.
     pub(super) fn send_ledger(&mut self, peer: NodeId, out: &mut Outbox) {
         if let Some(target) = self.membership.target(peer).filter(|_| self.is_own(peer)) {
-            self.call(target, Request::Grants(Grants { entries: self.ledger.entries() }), Purpose::Grants(peer), out);
+            self.call(target, Request::Grants(Grants { ledger: self.ledger.clone() }), Purpose::Grants(peer), out);
         }
     }
 
@@ -391,25 +393,23 @@ impl<S: Store> Node<S> {
         if !self.is_own(peer) {
             return Grants::default();
         }
-        self.merge_ledger(peer, theirs.entries.clone(), out);
-        let (theirs, mut entries) = (Ledger::new(theirs.entries), self.ledger.entries());
-        entries.retain(|entry| theirs.entry(entry.grant.id) != Some(entry));
-        Grants { entries }
+        self.merge_ledger(peer, theirs.ledger.clone(), out);
+        if self.ledger == theirs.ledger { Grants::default() } else { Grants { ledger: self.ledger.clone() } }
     }
 
     /// Takes a peer's entries, and persists the ledger if they change it.
-    pub(super) fn merge_ledger(&mut self, peer: NodeId, mut entries: Vec<LedgerEntry>, out: &mut Outbox) {
+    pub(super) fn merge_ledger(&mut self, peer: NodeId, mut theirs: Ledger, out: &mut Outbox) {
         if !self.is_own(peer) {
             return;
         }
         // A secret waits until this node knows of the expulsions before it. Otherwise this node could pass it on to an
         // expelled node, and a node could plant a secret that outlives its own expulsion.
         let expulsions = self.expulsions();
-        entries.retain(|entry| entry.pair.as_ref().is_none_or(|pair| pair.expulsions <= expulsions));
+        theirs.retain(|key| key.expulsions <= expulsions);
         let before = self.ledger.clone();
-        self.ledger.merge(entries);
+        self.ledger.merge(theirs);
         if self.ledger != before {
-            self.persist(Persist { ledger: Some(self.ledger.entries()), ..Persist::default() }, After::default(), out);
+            self.persist(Persist { ledger: Some(self.ledger.clone()), ..Persist::default() }, After::default(), out);
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::history::disk::HistoryStore;
 use crate::history::memory::MemoryHistory;
 use crate::model::condition::{Decision, Subject};
 use crate::model::error::StoreError;
-use crate::model::grant::ledger::LedgerEntry;
+use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
 use crate::model::item::{Item, KeyHash, RecordKey, StateHash, first_key};
 use crate::model::keeping::{LocalCopy, Names, Space};
@@ -115,8 +115,8 @@ impl Store for MemoryStore {
         false
     }
 
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError> {
-        Ok(vec![])
+    fn ledger(&self) -> Result<Ledger, StoreError> {
+        Ok(Ledger::default())
     }
 
     fn decision(&self, _subject: Subject) -> Result<Option<Decision>, StoreError> {

@@ -51,6 +51,7 @@ fn bereft() -> MemoryStore {
             media_type: "text/plain".into(),
             file_name: None,
             object: None,
+            is_public: false,
         };
         let clock = VectorClock::from_iter([(origin, stamp)]);
         let version = Version { stamp, origin, content: Content::Payload(payload), clock, more: Default::default() };

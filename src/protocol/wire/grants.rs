@@ -1,25 +1,20 @@
-//! The message with which two nodes of the same owner synchronise their lists of tokens and S3 key pairs (ledgers).
+//! The message with which two nodes of one owner merge their ledgers of access keys.
 
 use serde::{Deserialize, Serialize};
 
-use super::{BodyError, Rules, at_most};
-use crate::model::grant::ledger::{LedgerEntry, MAX_COUNTING, MAX_KEPT, MAX_NAME};
+use super::{BodyError, Rules};
+use crate::model::grant::ledger::Ledger;
 use crate::model::horizon::Horizon;
 
-/// In a request, the sender's ledger. In an answer, the entries that the caller did not have as they are now.
+/// A request carries the sender's ledger. The answer carries the merged ledger, or an empty one if nothing was added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grants {
-    /// The entries.
-    pub entries: Vec<LedgerEntry>,
+    /// The ledger.
+    pub ledger: Ledger,
 }
 
 impl Rules for Grants {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        at_most(self.entries.len(), MAX_KEPT)?;
-        self.entries.iter().try_for_each(|entry| {
-            at_most(entry.name.len(), MAX_NAME)?;
-            at_most(entry.pair.as_ref().map_or(0, |pair| pair.secret.len()), MAX_NAME)?;
-            at_most(entry.used.len(), MAX_COUNTING)
-        })
+        if self.ledger.is_well_formed() { Ok(()) } else { Err(BodyError::Ledger) }
     }
 }

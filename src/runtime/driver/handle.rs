@@ -11,7 +11,7 @@ use gossip_cdn_protocol::io::{
 };
 use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::model::grant::Invalid;
-use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError, PairSecret};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
 use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError, PlacementStatus};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
@@ -193,17 +193,9 @@ impl Handle {
         self.look(|node, _| node.placement()).await
     }
 
-    /// The grants of this node's owner, each with the result of checking it now.
-    pub async fn grants(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Stopped> {
-        self.look(|node, now| {
-            node.ledger().entries().iter().map(|entry| (LedgerEntry::clone(entry), node.check_grant(&entry.grant, now))).collect()
-        })
-        .await
-    }
-
-    /// A key pair's secret, bound to the number of expulsions so far: the pair expires at the next one.
-    pub async fn pair_secret(&self, secret: String) -> Result<PairSecret, Stopped> {
-        self.look(|node, _| PairSecret { secret, expulsions: node.expulsions() }).await
+    /// The access keys of this node's owner, each with the result of checking it now.
+    pub async fn access_keys(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Stopped> {
+        self.look(|node, now| node.ledger().entries().map(|entry| (entry.clone(), node.check_key(&entry.key, now))).collect()).await
     }
 
     /// The members that this node knows, itself included.

@@ -1,6 +1,7 @@
-//! The reasons for denying a request, and the error message that the client gets for each.
+//! The reasons for which access is denied, and the error message for each.
 
-use gossip_cdn_protocol::model::grant::{Invalid, Right};
+use gossip_cdn_protocol::model::grant::Invalid;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::time::rfc3339;
 
 use crate::ErrorKind;
@@ -8,24 +9,23 @@ use crate::ErrorKind;
 /// Why a client may not do something.
 #[derive(Debug, Clone, Copy)]
 pub enum Denial {
-    /// The node of an open network requires a credential.
-    WriteToken {
-        /// Whether the request had a wrong one.
-        wrong: bool,
-    },
-    /// The client has no credential, and needs that right.
-    NoToken(Right),
-    /// The client has no credential, and the blob is at a private node.
-    Private,
-    /// Its token or key pair is not valid.
-    Token(Invalid),
-    /// Its shared link is not valid.
+    /// The client sent no key.
+    NoKey,
+    /// The client's key is not valid.
+    Key(Invalid),
+    /// The client's shared link is not valid.
     Link(Invalid),
-    /// Its grant lacks that right.
+    /// The client's key lacks that right on the resource.
     Lacks(Right),
-    /// This node has its owner's key, and has not signed the client's admin right.
-    AdminElsewhere,
-    /// Its token came unencrypted from a public address.
+    /// The client's key may create objects, and this one exists.
+    Exists,
+    /// The objects are public, but their list is not.
+    NotListable,
+    /// Only the root key and the admin key may do this.
+    NeedsRootKey,
+    /// Only the admin key may do this.
+    NeedsAdminKey,
+    /// The client's secret came unencrypted from a public address.
     Plain,
 }
 
@@ -35,68 +35,54 @@ impl Denial {
         let unauthenticated = |code, sentence: &str| (ErrorKind::Unauthenticated, code, sentence.to_owned());
         let forbidden = |code, sentence: &str| (ErrorKind::Forbidden, code, sentence.to_owned());
         match self {
-            Self::WriteToken { wrong: true } => unauthenticated(
-                "token",
-                "The credential is not valid. Use the node's write token (the text in the --write-token file) or its S3 key pair.",
+            Self::NoKey => unauthenticated(
+                "no-key-sent",
+                "This is private. If somebody sent you this address, ask them for a shared link. If you have an access key, send it \
+                 with the request (curl -u ID:SECRET).",
             ),
-            Self::WriteToken { wrong: false } => unauthenticated(
-                "token",
-                "This request needs the node's write token (Authorization: Bearer <token>) or its key pair (curl -u KEY:SECRET).",
-            ),
-            Self::NoToken(Right::Admin) => unauthenticated(
-                "token",
-                "This request needs the admin right. Run the command on the node's machine as the user that runs the node, or send the \
-             token in the file admin-token of the node's data folder.",
-            ),
-            Self::NoToken(right) => {
-                let detail = format!(
-                    "This request needs a token with the {} right: Authorization: Bearer <token>. The operator creates one with `gossip-cdn \
-                 token` on the node's machine.",
-                    right.name()
-                );
-                unauthenticated("token", &detail)
+            Self::Key(Invalid::Unknown | Invalid::Foreign) => {
+                unauthenticated("wrong-key", "The key id or the secret is wrong. Check both, and check that the key is for this network.")
             }
-            Self::Private => unauthenticated("token", "Blobs on this node are private. Ask for a shared link, or send a token."),
-            Self::Token(Invalid::Garbled) => unauthenticated("token", "The token is not valid. Check that you have copied all of it."),
-            Self::Token(Invalid::Foreign) => unauthenticated(
-                "token-foreign",
-                "This token was issued for another network or for another owner's nodes. Ask this node's operator for a token.",
-            ),
-            Self::Token(Invalid::Expired(at)) => {
-                unauthenticated("token-expired", &format!("This token expired at {}. Ask for a new one.", rfc3339(at)))
+            Self::Key(Invalid::Expired(at)) => {
+                unauthenticated("key-expired", &format!("This key expired at {}. Ask for a new one.", rfc3339(at)))
             }
-            Self::Token(Invalid::Revoked) => unauthenticated("token-revoked", "This token was revoked. Ask for a new one."),
-            Self::Token(Invalid::IssuerExpelled) => {
-                unauthenticated("token-ended", "The node that issued this token was expelled from the network. Ask for a new token.")
+            Self::Key(Invalid::Revoked) => unauthenticated("key-revoked", "This key was revoked. Ask for a new one."),
+            Self::Key(Invalid::Exposed) => unauthenticated(
+                "key-exposed",
+                "This key is no longer valid, because a node that knew its secret was expelled. Ask for a new one.",
+            ),
+            Self::Link(Invalid::Unknown) => forbidden("link", "This link is not valid. Check that you have copied all of it."),
+            Self::Link(Invalid::Foreign) => {
+                forbidden("link-foreign", "This link was created for another server. Ask its sender for a new one.")
             }
-            Self::Token(Invalid::Exposed) => unauthenticated(
-                "token-ended",
-                "This key pair is no longer valid, because a node that stored its secret was expelled. Ask for a new key pair.",
-            ),
-            Self::Token(Invalid::UnknownPair) => unauthenticated(
-                "token",
-                "The access key or its secret is wrong. Check both; a key pair works only on the nodes of the owner who issued it.",
-            ),
             Self::Link(Invalid::Expired(at)) => {
                 forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at)))
             }
-            Self::Link(Invalid::Foreign) => {
-                forbidden("link-foreign", "This link is for another network or another owner's nodes. Ask for a new link.")
+            Self::Link(Invalid::Revoked | Invalid::Exposed) => {
+                forbidden("link-revoked", "This link was revoked. Ask its sender for a new one.")
             }
-            Self::Link(Invalid::IssuerExpelled) => {
-                forbidden("link-ended", "The node that created this link was expelled from the network. Ask for a new link.")
+            Self::Lacks(right) => {
+                let sentence =
+                    format!("This key does not have the {} right that this request needs. Ask for a key that has it.", right.name());
+                forbidden("right", &sentence)
             }
-            Self::Link(_) => forbidden("link", "This link is not valid. Check that you have copied all of it."),
-            Self::Lacks(right) => forbidden("right", &format!("This token lacks the {} right. Ask for one that has it.", right.name())),
-            Self::AdminElsewhere => forbidden(
+            Self::Exists => {
+                forbidden("exists", "This name is already in use. The key has the create right, but replacing needs the write right.")
+            }
+            Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
+            Self::NeedsRootKey => forbidden(
                 "right",
-                "Admin requests to this node need a token issued by this node, because it stores the owner's private \
-                 key. Key pairs are not accepted. Create an admin token on this node.",
+                "An issued key cannot invite or expel nodes. Use the root key, or run the command on the node's machine.",
+            ),
+            Self::NeedsAdminKey => forbidden(
+                "right",
+                "Only the admin key in the node's data folder can download the owner key. Run the command on the node's machine, as \
+                 the user that runs the node.",
             ),
             Self::Plain => forbidden(
-                "plain-token",
-                "This token was sent over plain HTTP from a public address, so it may have been intercepted. Get a \
-                 new token and use https://. To allow plain HTTP, start the node with --plain-tokens.",
+                "plain-key",
+                "The key was sent over plain HTTP from a public address, so others could read it. Replace the key and use https://, \
+                 or start the node with --plain-keys.",
             ),
         }
     }

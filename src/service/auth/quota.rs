@@ -1,18 +1,18 @@
-//! Enforces upload quotas, which limit how many bytes a token or key pair may upload in total.
+//! Enforces upload quotas, which limit how many bytes a key or key pair may upload in total.
 //!
 //! An upload is aborted as soon as it exceeds the quota that remained when it began. A finished upload is deducted from
 //! the quota before it becomes visible, so concurrent uploads to one node cannot exceed the quota together.
 
-use gossip_cdn_protocol::model::grant::Grant;
-use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
+use gossip_cdn_protocol::model::grant::KeyId;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
 
 use super::Principal;
 use crate::{Error, Service};
 
-/// Counts the bytes of one request against its grant.
+/// Counts the bytes of one request against its key.
 pub struct UploadQuota {
-    /// The client's grant, if it limits bytes.
-    grant: Option<Grant>,
+    /// The client's key, if it limits bytes.
+    key: Option<KeyId>,
     /// Bytes that were left when the request began.
     left: u64,
     /// Bytes that the request has brought.
@@ -22,12 +22,12 @@ pub struct UploadQuota {
 impl UploadQuota {
     /// Begins the count. Refuses a request that has announced too many bytes.
     pub async fn of(principal: &Principal, service: &Service, announced: u64) -> Result<Self, Error> {
-        let grant = principal.grant().filter(|grant| grant.bytes.is_some());
-        let left = match grant {
-            Some(grant) => service.driver.look(move |node, _| node.ledger().bytes_left(&grant)).await?,
+        let key = principal.issued_key().filter(|key| key.bytes.is_some()).map(|key| key.id);
+        let left = match key {
+            Some(key) => service.driver.look(move |node, _| node.ledger().entry(key).map_or(Some(0), LedgerEntry::bytes_left)).await?,
             None => None,
         };
-        let quota = Self { grant, left: left.unwrap_or(u64::MAX), taken: 0 };
+        let quota = Self { key, left: left.unwrap_or(u64::MAX), taken: 0 };
         quota.check(announced).map(|()| quota)
     }
 
@@ -39,8 +39,8 @@ impl UploadQuota {
 
     /// Enters the counted bytes into the ledger.
     pub async fn charge(self, service: &Service) -> Result<(), Error> {
-        let Some(grant) = self.grant else { return Ok(()) };
-        Ok(service.driver.change_ledger(LedgerChange::Charge(grant, self.taken)).await??)
+        let Some(key) = self.key else { return Ok(()) };
+        Ok(service.driver.change_ledger(LedgerChange::Charge(key, self.taken)).await??)
     }
 
     fn check(&self, bytes: u64) -> Result<(), Error> {

@@ -219,7 +219,15 @@ mod tests {
 
     /// The payload of a record with that hash and size, which may be false.
     fn payload(hash: ContentHash, size: u64) -> Payload {
-        Payload { hash, sha256: Sha256Digest([0; 32]), size, media_type: "text/plain".into(), file_name: None, object: None }
+        Payload {
+            hash,
+            sha256: Sha256Digest([0; 32]),
+            size,
+            media_type: "text/plain".into(),
+            file_name: None,
+            object: None,
+            is_public: false,
+        }
     }
 
     /// Stores bytes, and a record that names them.

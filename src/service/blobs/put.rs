@@ -25,6 +25,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Blobs, Condition, Copies};
 use crate::Error;
+use crate::auth::Principal;
 
 /// How many bytes to receive between two checks of the room.
 const ROOM_STEP: u64 = 64 << 20;
@@ -43,12 +44,16 @@ pub struct Arrived {
     pub file_name: Option<String>,
     /// Its bucket and key, if it has them.
     pub object: Option<Box<Object>>,
+    /// Whether everybody may read the blob; false for an object.
+    pub is_public: bool,
+    /// Who uploaded the payload.
+    pub author: Principal,
 }
 
 impl Arrived {
     /// The payload of an object. Its key is its name.
-    pub fn of_object(stored: Stored, media_type: String, object: Object) -> Self {
-        Self { stored, media_type, file_name: None, object: Some(Box::new(object)) }
+    pub fn of_object(stored: Stored, media_type: String, object: Object, author: Principal) -> Self {
+        Self { stored, media_type, file_name: None, object: Some(Box::new(object)), is_public: false, author }
     }
 }
 
@@ -115,8 +120,9 @@ impl Blobs {
     }
 
     async fn put(&self, blob: Option<BlobId>, arrived: Arrived, condition: &Condition, copies: Copies) -> Result<Written, Error> {
-        let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, file_name, object } = arrived;
-        let payload = Payload { hash, sha256, size, media_type, file_name, object };
+        let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, file_name, object, is_public, author } = arrived;
+        let payload = Payload { hash, sha256, size, media_type, file_name, object, is_public };
+        let _reservation = blob.map(|blob| self.check_replacement(&author, blob, &payload)).transpose()?;
         let write = Write { blob, change: Change::Put(payload), condition: None, copies: copies.wanted, timeout: copies.timeout };
         if condition.is_named() {
             // An earlier attempt may have succeeded at a node that is gone. Then these are the only bytes.

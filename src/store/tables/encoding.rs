@@ -40,6 +40,8 @@ const ODD_CLOCK: u8 = 4;
 const MORE: u8 = 8;
 /// The payload has a bucket and a key.
 const OBJECT: u8 = 16;
+/// The payload is public.
+const PUBLIC: u8 = 32;
 
 /// The row of a record.
 pub(crate) fn row(state: u64, record: &Record) -> Vec<u8> {
@@ -72,6 +74,7 @@ fn write_version(bytes: &mut Vec<u8>, version: &Version) {
     let mut flags = if object.is_some() { OBJECT } else { 0 };
     flags |= if payload.is_some() { PAYLOAD } else { 0 };
     flags |= if payload.is_some_and(|payload| payload.file_name.is_some()) { FILE_NAME } else { 0 };
+    flags |= if payload.is_some_and(|payload| payload.is_public) { PUBLIC } else { 0 };
     flags |= if usual { 0 } else { ODD_CLOCK };
     flags |= if version.more.is_empty() { 0 } else { MORE };
     bytes.extend_from_slice(&version.stamp.0.to_be_bytes());
@@ -187,6 +190,7 @@ impl<'row> Rest<'row> {
             media_type: self.text()?,
             file_name: if flags & FILE_NAME == 0 { None } else { Some(self.text()?) },
             object: if flags & OBJECT == 0 { None } else { Some(Box::new(self.object()?)) },
+            is_public: flags & PUBLIC != 0,
         })
     }
 
@@ -219,12 +223,20 @@ mod tests {
         let payload = (any::<[u8; 32]>(), any::<[u8; 32]>(), any::<u64>(), ".{0,40}", prop::option::of(".{0,200}"));
         prop_oneof![
             Just(Content::Tombstone),
-            (payload, any::<Option<(String, String, (String, String), (String, String))>>()).prop_map(
-                |((hash, sha256, size, media_type, file_name), object)| {
+            (payload, any::<Option<(String, String, (String, String), (String, String))>>(), any::<bool>()).prop_map(
+                |((hash, sha256, size, media_type, file_name), object, is_public)| {
                     let object = object.map(|(bucket, key, header, fact)| {
                         Box::new(Object { bucket, key, headers: BTreeMap::from([header]), system_metadata: BTreeMap::from([fact]) })
                     });
-                    Content::Payload(Payload { hash: ContentHash(hash), sha256: Sha256Digest(sha256), size, media_type, file_name, object })
+                    Content::Payload(Payload {
+                        hash: ContentHash(hash),
+                        sha256: Sha256Digest(sha256),
+                        size,
+                        media_type,
+                        file_name,
+                        object,
+                        is_public,
+                    })
                 }
             ),
         ]

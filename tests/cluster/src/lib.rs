@@ -11,6 +11,7 @@
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]
 
 pub mod interruption;
+mod keys;
 pub mod overtime;
 pub mod voice;
 
@@ -24,6 +25,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use ureq::http;
 
+pub use keys::{ROOT, key_id, root_key_variables};
 use overtime::Running;
 
 /// How long anything may take before a test gives up: ten times what it takes on a slow machine.
@@ -44,9 +46,26 @@ fn find_binary() -> PathBuf {
     path
 }
 
+/// The command that runs the binary, without arguments. See [`isolate`].
+pub fn node_command() -> Command {
+    let mut command = Command::new(node_binary());
+    isolate(&mut command);
+    command
+}
+
+/// Hides the developer's own settings, keys and saved logins from a command. Variables that are set later still apply.
+pub fn isolate(command: &mut Command) -> &mut Command {
+    let is_setting = |name: &str| ["AWS_", "MINIO_", "GOSSIP_CDN_", "S3_BUCKET"].iter().any(|start| name.starts_with(start));
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_setting)) {
+        command.env_remove(name);
+    }
+    // Without this variable, the command line would look in the home folder.
+    command.env("XDG_CONFIG_HOME", std::env::temp_dir().join(format!("gossip-cdn-no-config-{}", std::process::id())))
+}
+
 /// The command that runs a bootstrap node, without its flags.
 pub fn bootstrap_command() -> Command {
-    let mut command = Command::new(node_binary());
+    let mut command = node_command();
     command.arg("bootstrap");
     command
 }
@@ -158,9 +177,13 @@ impl Node {
 
     /// A node with these flags, in a folder of its own.
     pub fn start(flags: &[&str]) -> Self {
+        Self::start_with(Start { flags: owned(flags), ..Start::default() })
+    }
+
+    /// A node with these settings, in a folder of its own.
+    pub fn start_with(start: Start) -> Self {
         let folder = TempDir::new().unwrap();
-        let data = folder.path().join("data");
-        let mut node = Self::start_in(&data, flags);
+        let mut node = Self::start_as(&folder.path().join("data"), start);
         node._folder = Some(folder);
         node
     }
@@ -187,6 +210,12 @@ impl Node {
     /// The same with other flags.
     pub fn restart_with(&mut self, flags: &[&str]) {
         self.start.flags = owned(flags);
+        self.restart();
+    }
+
+    /// The same with other environment variables.
+    pub fn restart_with_variables(&mut self, variables: Vec<(String, String)>) {
+        self.start.variables = variables;
         self.restart();
     }
 
@@ -236,51 +265,35 @@ impl Node {
         send("POST", &self.url(path), headers, Some(body))
     }
 
-    /// The admin token in its data folder.
-    pub fn admin_token(&self) -> String {
-        std::fs::read_to_string(self.data.join("admin-token"))
-            .or_else(|_| std::fs::read_to_string(self.folder().join("admin-token")))
-            .unwrap()
-            .trim()
-            .to_owned()
-    }
-
-    /// Sends a request without a body, with the admin token.
-    pub fn as_admin(&self, method: &str, path: &str) -> Answer {
-        let body = matches!(method, "PUT" | "POST").then_some(&b""[..]);
-        send(method, &self.url(path), &[("authorization", &format!("Bearer {}", self.admin_token()))], body)
-    }
-
     /// Sends a DELETE.
     pub fn delete(&self, path: &str) -> Answer {
         send("DELETE", &self.url(path), &[], None)
     }
 
-    /// Uploads bytes as a new blob, and returns its path, `/blobs/<id>`.
+    /// Uploads bytes as a new blob, with the admin key if the node has one. Returns its path, `/blobs/<id>`.
     pub fn upload(&self, name: &str, body: &[u8]) -> String {
-        let answer = self.put(&format!("/{name}"), body);
+        let answer = self.write(&format!("/{name}"), body);
         assert_eq!(answer.status, 201, "{}", answer.text());
         let link = answer.text();
         let path = link.trim().strip_prefix(&self.server.url).unwrap();
-        path.splitn(4, '/').take(3).collect::<Vec<_>>().join("/")
+        path.split(['/', '?']).take(3).collect::<Vec<_>>().join("/")
     }
 
     /// Makes this node and `other` known to each other.
     pub fn introduce(&self, other: &Self) {
         let body = serde_json::json!({"address": other.server.url}).to_string();
-        let bearer = format!("Bearer {}", self.admin_token());
-        let answer = self.post_with("/members", &[("content-type", "application/json"), ("authorization", &bearer)], body.as_bytes());
+        let answer = self.ask_with(&self.admin_key(), "POST", "/members", &[("content-type", "application/json")], Some(body.as_bytes()));
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
 
     /// `GET /status`.
     pub fn status(&self) -> serde_json::Value {
-        self.get("/status").json()
+        self.read("/status").json()
     }
 
     /// A member of `GET /-/placement`.
     pub fn placement(&self, name: &str) -> serde_json::Value {
-        self.get("/-/placement").json()[name].take()
+        self.read("/-/placement").json()[name].take()
     }
 
     /// The root of its record set.
@@ -302,7 +315,7 @@ impl Start {
                 command
             }
         };
-        command
+        isolate(&mut command)
             .args(["node", "--listen", listen, "--data"])
             .arg(data)
             .args(&self.flags)
@@ -394,7 +407,7 @@ impl Network {
 
 /// How many members a node believes alive, itself included.
 pub fn alive(node: &Node) -> usize {
-    let members = node.get("/members").json();
+    let members = node.read("/members").json();
     members["members"].as_array().unwrap().iter().filter(|member| member["state"] == "alive").count()
 }
 
@@ -487,10 +500,18 @@ pub struct Events {
 impl Events {
     /// Opens a stream; `last` is the id of the last event seen, if any.
     pub fn open(server: &Server, path: &str, last: Option<&str>) -> Self {
+        Self::open_with(server, path, &last.map(|last| format!("Last-Event-ID: {last}\r\n")).unwrap_or_default())
+    }
+
+    /// Opens a stream with an access key.
+    pub fn open_as(server: &Server, key: &str, path: &str) -> Self {
+        Self::open_with(server, path, &format!("Authorization: Bearer {key}\r\n"))
+    }
+
+    fn open_with(server: &Server, path: &str, headers: &str) -> Self {
         let mut connection = TcpStream::connect(server.authority()).unwrap();
         connection.set_read_timeout(Some(PATIENCE)).unwrap();
-        let last = last.map(|last| format!("Last-Event-ID: {last}\r\n")).unwrap_or_default();
-        let head = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n{last}\r\n", server.authority());
+        let head = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n{headers}\r\n", server.authority());
         connection.write_all(head.as_bytes()).unwrap();
         let mut events = Self { connection, text: String::new() };
         // Every stream begins with a comment. No event after it is missed.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise, send};
+use gossip_cdn_cluster::{Node, Start, eventually, node_command, noise, send};
 
 use crate::peers::Peer;
 
@@ -58,7 +58,7 @@ fn the_command_line_reaches_a_node_behind_tls_if_it_trusts_the_certificate() {
     ));
     let public = proxy.url.replace("http://127.0.0.1", "https://localhost");
     let run = |arguments: &[&str], trusted: &Path| {
-        Command::new(node_binary()).args(arguments).env("SSL_CERT_FILE", trusted).env("GOSSIP_CDN_NODE", &public).output().unwrap()
+        node_command().args(arguments).env("SSL_CERT_FILE", trusted).env("GOSSIP_CDN_NODE", &public).output().unwrap()
     };
     let file = folder.path().join("a.bin");
     std::fs::write(&file, noise(300_000, 2)).unwrap();
@@ -75,7 +75,7 @@ fn the_command_line_reaches_a_node_behind_tls_if_it_trusts_the_certificate() {
 #[test]
 fn the_command_line_says_where_a_proxy_sends_it() {
     let proxy = Peer::nginx_with("server { listen 80; return 301 https://files.example.org$request_uri; }");
-    let refused = Command::new(node_binary()).args(["ls", "--node", &proxy.url]).output().unwrap();
+    let refused = node_command().args(["ls", "--node", &proxy.url]).output().unwrap();
     let said = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(1) && said.contains("redirected to https://files.example.org/blobs"), "{said}");
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use gossip_cdn_cluster::{Server, eventually, node_binary, send};
+use gossip_cdn_cluster::{Server, eventually, node_command, send};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -61,7 +61,7 @@ impl Authority {
 
     /// Starts the node at that port, with an empty log.
     fn node(&self, port: u16) -> Server {
-        let mut command = Command::new(node_binary());
+        let mut command = node_command();
         command.args(["node", "--no-bootstrap", "--log", "info", "--listen", &format!("127.0.0.1:{port}")]);
         command.args(["--tls-name", NAME, "--acme-directory", &self.directory, "--data"]).arg(self.path("data"));
         Server::start(command.env("SSL_CERT_FILE", self.path("own.pem")).stderr(File::create(self.path("log")).unwrap()))

@@ -9,7 +9,6 @@ use std::process::Command;
 use gossip_cdn_cluster::{Node, node_binary, send};
 
 use crate::access::closed::{ELSEWHERE, run};
-use crate::access::tokens::ask;
 use crate::api::expected::GUID;
 
 #[test]
@@ -24,19 +23,19 @@ fn a_local_client_without_a_credential_gets_neither_the_key_nor_any_other_admin_
         node.get("/tokens").problem(401);
         node.delete("/tokens/0123456789abcdef").problem(401);
         node.delete(&format!("/members/{GUID}")).problem(401);
-        assert_eq!(ask(&node, &node.admin_token(), "POST", "/key/backup").status, 200);
+        assert_eq!(node.ask(&node.admin_key(), "POST", "/key/backup").status, 200);
     }
 }
 
 #[test]
 fn only_the_user_of_the_node_reads_the_token_and_it_expires_when_the_node_stops() {
     let mut node = Node::start(&["--closed"]);
-    let (file, before) = (node.data.join("admin-token"), node.admin_token());
+    let (file, before) = (node.data.join("admin-token"), node.admin_key());
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
     node.server.kill();
     node.restart();
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    ask(&node, &before, "POST", "/key/backup").problem(401);
+    node.ask(&before, "POST", "/key/backup").problem(401);
     assert_eq!(node.get("/-/admin-token").json(), serde_json::json!({"file": file}));
     send("GET", &node.url("/-/admin-token"), &[ELSEWHERE], None).problem(404);
 }

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 
 use crate::access::closed::{ELSEWHERE, join, run};
-use crate::access::tokens::{ask, share, token};
+use crate::access::shared_links::share;
 
 const ANY_ORIGIN: &str = "access-control-allow-origin";
 
@@ -20,54 +20,54 @@ fn paths_of(id: impl std::fmt::Display) -> Vec<String> {
 #[test]
 fn a_stranger_learns_nothing_of_a_bucket_until_it_is_public() {
     let node = Node::start(&["--closed", "--host", "www.example.org=files"]);
-    node.put("/files/live", b"secret");
-    node.put("/files/deleted", b"x");
-    node.delete("/files/deleted");
-    let (id, stranger) = (|key| BlobId::of_key(OwnerId::FOUNDER, "files", key), |path: &str| node.get_with(path, &[ELSEWHERE]));
+    node.write("/files/live", b"secret");
+    node.write("/files/deleted", b"x");
+    node.as_admin("DELETE", "/files/deleted");
+    let (id, stranger) = (|key| BlobId::of_key(OwnerId::FOUNDER, "files", key), |path: &str| node.get(path));
     let refusal = stranger("/unknown/key").problem(401);
     for key in ["live", "deleted", "unknown", ""] {
         for path in paths_of(id(key)).into_iter().chain(["", "/-/buckets", "/~founder"].map(|start| format!("{start}/files/{key}?zip"))) {
             assert_eq!(stranger(&path).problem(401), refusal, "{path}");
         }
     }
-    node.get_with("/live", &[ELSEWHERE, ("host", "www.example.org")]).problem(401);
-    assert_eq!(stranger(&share(&node, "/files/live", &[])).text(), "secret");
+    node.get_with("/live", &[("host", "www.example.org")]).problem(401);
+    assert_eq!(stranger(&share(&node, &node.admin_key(), "bucket=files&key=live")).text(), "secret");
 
-    let publish = |may| ask(&node, &token(&node, &["--may", may]), "PATCH", "/-/buckets/files?public=true").status;
-    assert_eq!(["read", "write", "read,write"].map(publish), [403, 403, 200]);
+    let publish = |may| node.ask(&node.issue(&[may]), "PATCH", "/-/buckets/files?public=true&listable=true").status;
+    assert_eq!(["read", "write", "read,write", "admin:other", "admin:files"].map(publish), [403, 403, 403, 403, 200]);
     let blob = format!("/blobs/{}", id("live"));
     assert_eq!(["/files/live", "/files/", &blob].map(|path| stranger(path).status), [200; 3]);
     assert_eq!(["/-/buckets", &format!("{blob}/holders")].map(|path| stranger(path).status), [401; 2]);
-    node.put_with("/files/live", &[ELSEWHERE], b"x").problem(401);
-    ask(&node, &token(&node, &["--may", "delete"]), "DELETE", &format!("/blobs/{}", id(""))).problem(403);
-    run(&node, &["bucket", "public", "files", "--off"]);
+    node.put("/files/live", b"x").problem(401);
+    node.ask(&node.issue(&["delete"]), "DELETE", &format!("/blobs/{}", id(""))).problem(403);
+    run(&node, &["bucket", "private", "files"]);
     assert_eq!(["/files/live", &blob].map(|path| stranger(path).status), [401; 2]);
 }
 
 #[test]
 fn a_guid_that_does_not_parse_is_refused_at_every_route() {
     let node = Node::start(&["--closed"]);
-    node.put("/files/a", b"secret");
+    node.write("/files/a", b"secret");
     let id = BlobId::of_key(OwnerId::FOUNDER, "files", "a").to_string();
-    let writer = token(&node, &["--may", "write,delete"]);
+    let writer = node.issue(&["write,delete"]);
     // Decoding these twice would give the GUID.
     for escaped in [format!("{}%%33%30", id.strip_suffix('0').unwrap()), id.replace('-', "%252D"), id.replace('-', "%%32D")] {
         for path in paths_of(&escaped) {
-            node.get_with(&path, &[ELSEWHERE]).problem(400);
+            node.get(&path).problem(400);
             for method in ["PUT", "DELETE"] {
-                ask(&node, &writer, method, &path).problem(400);
+                node.ask(&writer, method, &path).problem(400);
             }
         }
     }
-    assert_eq!(node.get("/files/a").text(), "secret");
+    assert_eq!(node.read("/files/a").text(), "secret");
 }
 
 #[test]
 fn shared_caches_and_other_origins_get_nothing_private() {
     let node = Node::start(&["--closed"]);
-    node.put_with("/files/a", &[("cache-control", "public, max-age=60")], b"x");
-    for path in paths_of(node.get("/files/a").header("blob")).iter().map(String::as_str).chain(["/files/a", "/files/b", "/files/?zip"]) {
-        let got = node.get(path);
+    node.ask_with(&node.admin_key(), "PUT", "/files/a", &[("cache-control", "public, max-age=60")], Some(b"x"));
+    for path in paths_of(node.read("/files/a").header("blob")).iter().map(String::as_str).chain(["/files/a", "/files/b", "/files/?zip"]) {
+        let got = node.read(path);
         assert!(
             !got.headers.contains_key(ANY_ORIGIN) && ["private, no-cache", "no-store"].contains(&got.header("cache-control")),
             "{path}"
@@ -92,19 +92,19 @@ fn a_node_shows_only_the_public_buckets_of_another_owner() {
     let founder = Node::start(&["--closed"]);
     let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     eventually("the guest is in", || alive(&ada) == 2);
-    founder.put("/files/a", b"ours");
-    assert_eq!(ada.put("/files/a?copies=2", b"hers").status, 201);
-    let id = ada.get("/files/a").header("blob").to_owned();
-    let refusal = founder.get("/~nobody/files/a").problem(404);
+    founder.write("/files/a", b"ours");
+    assert_eq!(ada.write("/files/a?copies=2", b"hers").status, 201);
+    let id = ada.read("/files/a").header("blob").to_owned();
+    let refusal = founder.read("/~nobody/files/a").problem(404);
     for path in paths_of(&id).iter().map(String::as_str).chain(["/~ada/files/a", "/~ada/files/"]) {
-        assert_eq!(founder.get(path).problem(404), refusal, "{path}");
+        assert_eq!(founder.read(path).problem(404), refusal, "{path}");
     }
-    founder.post_with(&format!("/shares?blob={id}"), &[], b"").problem(404);
+    founder.as_admin("POST", &format!("/shares?blob={id}")).problem(404);
     run(&ada, &["bucket", "public", "files"]);
-    eventually("her bucket shows", || founder.get_with("/~ada/files/a", &[ELSEWHERE]).body == b"hers");
-    founder.get_with("/files/a", &[ELSEWHERE]).problem(401);
-    assert_eq!([founder.put("/~ada/files/a", b"x").status, founder.delete("/~ada/files/a").status], [403; 2]);
-    ada.delete("/files/a");
-    eventually("her key is deleted", || founder.get("/~ada/files/a").status == 410);
-    assert!(!founder.get("/blobs?deleted").text().contains(&id));
+    eventually("her bucket shows", || founder.get("/~ada/files/a").body == b"hers");
+    founder.get("/files/a").problem(401);
+    assert_eq!([founder.write("/~ada/files/a", b"x").status, founder.as_admin("DELETE", "/~ada/files/a").status], [403; 2]);
+    ada.as_admin("DELETE", "/files/a");
+    eventually("her key is deleted", || founder.read("/~ada/files/a").status == 410);
+    assert!(!founder.read("/blobs?deleted").text().contains(&id));
 }

@@ -1,16 +1,21 @@
 //! Tests that a closed network admits nodes with an invitation and refuses all others.
 
-use std::process::Command;
-
 use gossip_cdn_cluster::voice::Voice;
-use gossip_cdn_cluster::{Node, alive, eventually, node_binary, send};
+use gossip_cdn_cluster::{Node, alive, eventually, node_command, send};
 use serde_json::json;
 
 /// Runs a command of the command line at a node. Returns what it prints.
 pub(crate) fn run(node: &Node, command: &[&str]) -> String {
-    let output = Command::new(node_binary()).args(command).args(["--node", &node.server.url]).output().unwrap();
+    let output = node_command().args(command).args(["--node", &node.server.url]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs a command that must fail. Returns its error message.
+pub(crate) fn failure(node: &Node, command: &[&str]) -> String {
+    let output = node_command().args(command).args(["--node", &node.server.url]).output().unwrap();
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
 }
 
 /// Starts a node with the command that `invite` has printed.
@@ -20,7 +25,7 @@ pub(crate) fn join(printed: &str) -> Node {
 }
 
 pub(crate) fn states(node: &Node) -> Vec<String> {
-    let members = node.get("/members").json();
+    let members = node.read("/members").json();
     let mut states: Vec<_> =
         members["members"].as_array().unwrap().iter().map(|member| member["state"].as_str().unwrap().to_owned()).collect();
     states.sort();
@@ -33,11 +38,11 @@ fn one_copied_text_makes_a_node_a_member_and_the_next_one_joins_without_the_foun
     let printed = run(&founder, &["invite", "--nodes", "2"]);
     let second = join(&printed);
     let blob = founder.upload("a.txt", b"for members");
-    eventually("the second node has the blob", || second.get(&blob).body == b"for members");
+    eventually("the second node has the blob", || second.read(&blob).body == b"for members");
     let again = run(&founder, &["invite"]);
     drop(founder);
     let third = join(&again);
-    eventually("the third node has the blob", || third.get(&blob).body == b"for members");
+    eventually("the third node has the blob", || third.read(&blob).body == b"for members");
     assert_eq!(second.status()["closed"], true);
 }
 
@@ -62,7 +67,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
         say(kind, body).problem(403);
     }
     let address = json!({"address": founder.server.url}).to_string();
-    let bearer = format!("Bearer {}", late.admin_token());
+    let bearer = format!("Bearer {}", late.admin_key());
     let refused = late.post_with("/members", &[("content-type", "application/json"), ("authorization", &bearer)], address.as_bytes());
     assert!(refused.problem(409).contains("already been used"));
     assert_eq!((alive(&founder), alive(&member), alive(&late)), (2, 2, 1));
@@ -79,14 +84,14 @@ fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_
     let used = invitation(&founder);
     guest.server.kill();
     guest.restart_with(&["--join", &used]);
-    eventually("what it had is everywhere inside", || founder.get(&blob).body == b"from outside");
+    eventually("what it had is everywhere inside", || founder.read(&blob).body == b"from outside");
     assert_eq!(alive(&guest), 2);
     // Its first invitation was used already.
     let mut late = Node::start(&["--join", &used]);
     eventually("it says why it is alone", || late.status()["refused"].as_str().is_some_and(|why| why.contains("already been used")));
     late.server.kill();
     late.restart_with(&["--join", &invitation(&founder)]);
-    eventually("it is in", || late.get(&blob).body == b"from outside");
+    eventually("it is in", || late.read(&blob).body == b"from outside");
     // It stopped before it met anybody, and starts without the invitation.
     let text = invitation(&founder);
     founder.server.kill();
@@ -94,7 +99,7 @@ fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_
     early.server.kill();
     founder.restart();
     early.restart_with(&[]);
-    eventually("it is in, too", || early.get(&blob).body == b"from outside");
+    eventually("it is in, too", || early.read(&blob).body == b"from outside");
 }
 
 #[test]
@@ -111,11 +116,11 @@ fn an_expelled_node_is_out_for_good() {
     founder.restart();
     let again = join(&printed);
     let blob = kept.upload("a.txt", b"news");
-    eventually("the founder is back", || founder.get(&blob).body == b"news");
+    eventually("the founder is back", || founder.read(&blob).body == b"news");
     assert_eq!(states(&founder), ["alive", "alive", "expelled"]);
     eventually("it knows", || out.status()["refused"].as_str().is_some_and(|why| why.contains("expelled")));
     eventually("its invitation has ended", || again.status()["refused"].as_str().is_some_and(|why| why.contains("expired")));
-    assert_eq!((out.get(&blob).status, again.get(&blob).status), (404, 404));
+    assert_eq!((out.read(&blob).status, again.read(&blob).status), (404, 404));
 }
 
 #[test]
@@ -130,35 +135,23 @@ fn only_a_closed_network_has_invitations_and_they_are_for_at_least_one_node() {
 pub(crate) const ELSEWHERE: (&str, &str) = ("x-forwarded-for", "203.0.113.7");
 
 #[test]
-fn who_is_elsewhere_reads_blobs_by_their_links_and_the_rest_with_the_token() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("token");
-    std::fs::write(&file, "secret").unwrap();
-    let (bare, node) = (Node::start(&["--closed"]), Node::start(&["--closed", "--write-token", file.to_str().unwrap()]));
-    let bearer = ("authorization", "Bearer secret");
-    let blob = bare.upload("a.txt", b"by its link");
-    assert_eq!(bare.get_with(&blob, &[ELSEWHERE]).body, b"by its link");
-    for path in ["/", "/healthz", "/readyz", "/-/assets/page.css", &format!("{blob}/versions")] {
-        assert_eq!(bare.get_with(path, &[ELSEWHERE]).status, 200, "{path}");
+fn a_client_without_a_key_gets_only_what_is_public_wherever_it_seems_to_be() {
+    let node = Node::start(&["--closed"]);
+    let (private, public) = (node.upload("a.txt", b"private"), node.upload("b.txt?public", b"public"));
+    let proxied = ["forwarded", "via", "x-forwarded-proto", "x-real-ip"].map(|name| vec![(name, "https")]);
+    for headers in [vec![], vec![ELSEWHERE], vec![("x-forwarded-for", "127.0.0.1")]].into_iter().chain(proxied) {
+        for path in ["/", "/healthz", "/readyz", "/-/assets/page.css", &public, &format!("{public}/versions")] {
+            assert_eq!(node.get_with(path, &headers).status, 200, "{path} with {headers:?}");
+        }
+        for path in ["/blobs", "/status", "/members", "/network", "/messages", "/metrics", "/events", &private] {
+            node.get_with(path, &headers).problem(401);
+        }
+        node.put_with("/b.txt", &headers, b"x").problem(401);
     }
-    for path in ["/blobs", "/status", "/members", "/network", "/messages", "/metrics", "/events"] {
-        bare.get_with(path, &[ELSEWHERE]).problem(401);
-        node.get_with(path, &[ELSEWHERE]).problem(401);
+    for path in ["/blobs", "/status", "/members", &private] {
+        assert_eq!(node.ask_with(&node.admin_key(), "GET", path, &[ELSEWHERE], None).status, 200, "{path}");
     }
-    for path in ["/blobs", "/status", "/members"] {
-        assert_eq!(bare.get(path).status, 200, "{path}");
-        assert_eq!(node.get_with(path, &[ELSEWHERE, bearer]).status, 200, "{path}");
-        // A proxy that passes on TCP says nothing about its clients.
-        node.get(path).problem(401);
-    }
-    for header in ["forwarded", "via", "x-forwarded-proto", "x-real-ip"] {
-        bare.get_with("/blobs", &[(header, "https")]).problem(401);
-    }
-    let named = Node::start(&["--closed", "--public-url", "https://files.example.org"]);
-    named.get("/blobs").problem(401);
-    bare.put_with("/b.txt", &[ELSEWHERE], b"x").problem(401);
-    node.put_with("/b.txt", &[ELSEWHERE], b"x").problem(401);
-    assert_eq!(node.put_with("/b.txt", &[ELSEWHERE, bearer], b"x").status, 201);
+    assert_eq!(node.ask_with(&node.admin_key(), "PUT", "/b.txt", &[ELSEWHERE], Some(b"x")).status, 201);
 }
 
 #[test]
@@ -169,13 +162,12 @@ fn a_member_that_was_away_until_an_invitation_ended_takes_its_node_from_an_opera
     away.server.kill();
     let newer = join(&run(&founder, &["invite", "--for", "10s"]));
     eventually("the newer one knows all", || states(&newer).len() == 3);
-    let ends_later = run(&founder, &["token", "--may", "read", "--for", "11s"]);
-    let bearer = format!("Bearer {}", ends_later.trim());
-    eventually("the invitation has ended", || founder.get_with("/blobs", &[("authorization", &bearer)]).status == 401);
+    let ends_later = founder.issue_with(&json!({"may": ["read"], "seconds": 11}));
+    eventually("the invitation has ended", || founder.ask(&ends_later, "GET", "/blobs").status == 401);
     drop(founder);
     away.restart();
     eventually("it is refused", || newer.status()["refused"].as_str().is_some_and(|why| why.contains("expired")));
     away.introduce(&newer);
     let blob = newer.upload("a.txt", b"at last");
-    eventually("they exchange", || away.get(&blob).body == b"at last");
+    eventually("they exchange", || away.read(&blob).body == b"at last");
 }

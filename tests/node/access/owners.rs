@@ -16,9 +16,9 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
     let printed = run(&ada, &["invite", "--nodes", "2"]);
     let second = join(&printed);
     let (ours, hers) = (founder.upload("a.txt", b"ours"), second.upload("b.txt", b"hers"));
-    eventually("each has the other's blob", || founder.get(&hers).body == b"hers" && second.get(&ours).body == b"ours");
+    eventually("each has the other's blob", || founder.read(&hers).body == b"hers" && second.read(&ours).body == b"ours");
     assert_eq!(run(&founder, &["members"]).lines().filter(|line| line.ends_with("ada")).count(), 2);
-    for refused in [ada.put_with(&ours, &[], b"mine"), second.delete(&ours), founder.delete(&hers)] {
+    for refused in [ada.write(&ours, b"mine"), second.as_admin("DELETE", &ours), founder.as_admin("DELETE", &hers)] {
         assert!(refused.problem(403).contains("another owner"));
     }
     assert!(ada.as_admin("POST", "/invitations?owner=bob").problem(403).contains("founder"));
@@ -33,7 +33,7 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
     assert_eq!(states(&founder), ["alive", "expelled", "expelled"]);
     let knows = |node: &Node| node.status()["refused"].as_str().is_some_and(|why| why.contains("expelled"));
     eventually("all her nodes know", || [&ada, &second, &late].into_iter().all(knows));
-    assert_eq!(founder.delete(&hers).status, 204);
+    assert_eq!(founder.as_admin("DELETE", &hers).status, 204);
 }
 
 #[test]
@@ -47,9 +47,9 @@ fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
     ada.server.kill();
     founder.restart_with(&["--new-key"]);
     ada.restart_with(&["--new-key"]);
-    eventually("the old signature holds", || founder.get(&blob).body == b"old key");
-    assert_eq!(ada.put_with(&blob, &[], b"new key").status, 200);
-    eventually("the new signature holds", || founder.get(&blob).body == b"new key");
+    eventually("the old signature holds", || founder.read(&blob).body == b"old key");
+    assert_eq!(ada.write(&blob, b"new key").status, 200);
+    eventually("the new signature holds", || founder.read(&blob).body == b"new key");
     run(&ada, &["say", "both vote", "--ordered", "--wait"]);
     assert_eq!([before(&founder), before(&ada)], was);
 }
@@ -59,11 +59,11 @@ fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_th
     let founder = Node::start(&["--closed"]);
     let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     let blob = founder.upload("a.txt", b"precious");
-    eventually("the guest has a copy", || ada.get(&blob).body == b"precious");
+    eventually("the guest has a copy", || ada.read(&blob).body == b"precious");
     let (key, lost) = (run(&founder, &["key", "backup"]), founder.id().to_owned());
     drop(founder);
     let again = Node::start(&["--join", key.trim()]);
-    eventually("the blob is back", || again.get(&blob).body == b"precious");
+    eventually("the blob is back", || again.read(&blob).body == b"precious");
     run(&again, &["expel", &lost]);
     eventually("the guest knows", || states(&ada) == ["alive", "alive", "expelled"]);
 }

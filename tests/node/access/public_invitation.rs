@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use gossip_cdn_cluster::{Node, Server, alive, bootstrap_command, eventually, node_binary, refusal, send};
+use gossip_cdn_cluster::{Node, Server, alive, bootstrap_command, eventually, node_command, refusal, send};
 
 use crate::access::closed::run;
 
@@ -18,7 +18,7 @@ fn opened(folder: &Path, printed: &str, listen: &str) -> Command {
 
 /// The command of a node that knows only its bootstrap node.
 fn newcomer(data: &Path, bootstrap: &Server) -> Command {
-    let mut command = Command::new(node_binary());
+    let mut command = node_command();
     command.args(["node", "--listen", "127.0.0.1:0", "--bootstrap", &bootstrap.url, "--data"]).arg(data);
     command
 }
@@ -31,11 +31,11 @@ fn new_nodes_join_by_the_bootstrap_node_alone_also_without_the_founder() {
     let blob = founder.upload("a.txt", b"for everybody");
     let history = |node: &Node| node.status()["epoch"]["history"].clone();
     let second = Node::joined(&bootstrap);
-    eventually("the second node has the blob", || second.get(&blob).body == b"for everybody");
+    eventually("the second node has the blob", || second.read(&blob).body == b"for everybody");
     eventually("it has the founder's history", || history(&second).is_string() && history(&second) == history(&founder));
     drop(founder);
     let third = Node::joined(&bootstrap);
-    eventually("the third node has the blob", || third.get(&blob).body == b"for everybody");
+    eventually("the third node has the blob", || third.read(&blob).body == b"for everybody");
     assert_eq!(third.status()["closed"], true);
 }
 

@@ -53,7 +53,7 @@ fn a_node_with_a_certificate_serves_browsers_plain_clients_and_nodes_at_one_port
 fn a_node_without_a_certificate_ends_such_connections_and_one_with_a_bad_one_does_not_start() {
     let node = Node::alone();
     assert!(curl(Path::new("/dev/null"), &["--insecure", &node.server.url.replace("http:", "https:")]).is_none());
-    let refused = gossip_cdn_cluster::refusal(Command::new(gossip_cdn_cluster::node_binary()).args([
+    let refused = gossip_cdn_cluster::refusal(gossip_cdn_cluster::node_command().args([
         "node",
         "--listen",
         "127.0.0.1:0",

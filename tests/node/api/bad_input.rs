@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use gossip_cdn_cluster::{Node, eventually, node_binary, noise, send_raw};
+use gossip_cdn_cluster::{Node, eventually, node_command, noise, send_raw};
 
 const UNKNOWN: &str = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
 
@@ -144,20 +144,17 @@ fn a_page_of_another_origin_can_neither_upload_nor_delete() {
 }
 
 #[test]
-fn without_the_write_token_nothing_is_written() {
-    let folder = tempfile::TempDir::new().unwrap();
-    let token = folder.path().join("token");
-    std::fs::write(&token, "secret\n").unwrap();
-    let node = Node::start(&["--no-bootstrap", "--write-token", token.to_str().unwrap()]);
+fn without_a_key_nothing_is_written_to_a_locked_node() {
+    let node = Node::locked();
     let answer = node.put("/a.txt", b"a");
     answer.problem(401);
     assert!(answer.header("www-authenticate").starts_with("Bearer"));
-    node.put_with("/a.txt", &[("authorization", "Bearer wrong")], b"a").problem(401);
+    node.ask("root:wrong", "PUT", "/a.txt").problem(401);
     node.delete(UNKNOWN).problem(401);
     node.delete(&format!("/members/{}", node.id())).problem(401);
     node.post_with("/members", &[("content-type", "application/json")], b"{\"address\":\"http://127.0.0.1:1\"}").problem(401);
-    assert_eq!(node.put_with("/a.txt", &[("authorization", "Bearer secret")], b"a").status, 201);
-    assert_eq!(node.get("/blobs").status, 200, "reading needs no token");
+    assert_eq!(node.status()["records"], 0);
+    assert_eq!(node.ask(gossip_cdn_cluster::ROOT, "PUT", "/a.txt").status, 201);
 }
 
 #[test]
@@ -195,7 +192,7 @@ fn an_address_to_meet_that_does_not_answer_is_202_and_one_of_another_cluster_409
 
 /// Runs a node that must refuse to start: exit code 2, one sentence on stderr, nothing on stdout.
 fn refusal(flags: &[&str]) -> String {
-    gossip_cdn_cluster::refusal(Command::new(node_binary()).arg("node").args(flags))
+    gossip_cdn_cluster::refusal(node_command().arg("node").args(flags))
 }
 
 #[test]
@@ -213,7 +210,7 @@ fn a_node_that_cannot_start_says_why_in_one_sentence_and_touches_nothing() {
     assert!(locked.contains("--data"), "{locked}");
 
     for flags in
-        [["--max-blob", "0"], ["--max-uploads", "0"], ["--advertise", "ftp://x"], ["--cluster", ""], ["--write-token", "/does/not/exist"]]
+        [["--max-blob", "0"], ["--max-uploads", "0"], ["--advertise", "ftp://x"], ["--cluster", ""], ["--config", "/does/not/exist"]]
     {
         let said = refusal(&[&flags[..], &["--listen", "127.0.0.1:0", "--data", &data(&elsewhere), "--no-bootstrap"]].concat());
         assert!(said.contains(flags[0]), "{said}");
@@ -241,7 +238,7 @@ fn a_node_that_cannot_start_says_why_in_one_sentence_and_touches_nothing() {
 fn a_node_whose_names_do_not_resolve_yet_waits_until_it_is_stopped() {
     let folder = tempfile::TempDir::new().unwrap();
     let log = folder.path().join("log");
-    let mut command = Command::new(node_binary());
+    let mut command = node_command();
     command
         .args(["node", "--listen", "0.0.0.0:0", "--bootstrap", "http://bootstrap.invalid:7700", "--data"])
         .arg(folder.path().join("data"));

@@ -6,18 +6,21 @@ use crate::api::expected::GUID;
 use gossip_cdn_cluster::{Answer, Node, send};
 
 /// The public routes of http.md that are implemented.
-const ROUTES: [(&str, &str); 57] = [
+const ROUTES: &[(&str, &str)] = &[
     ("delete", "/-/buckets/{bucket}"),
+    ("delete", "/-/keys/{id}"),
     ("delete", "/blobs/{id}"),
     ("delete", "/blobs/{id}/{name}"),
     ("delete", "/members/{id}"),
-    ("delete", "/tokens/{id}"),
+    ("delete", "/shares/{token}"),
     ("delete", "/{bucket}/{key}"),
     ("get", "/"),
-    ("get", "/-/admin-token"),
+    ("get", "/-/admin-key"),
     ("get", "/-/assets/{name}"),
     ("get", "/-/buckets"),
     ("get", "/-/buckets/{bucket}"),
+    ("get", "/-/keys"),
+    ("get", "/-/whoami"),
     ("get", "/blobs"),
     ("get", "/blobs/{id}"),
     ("get", "/blobs/{id}/"),
@@ -37,7 +40,6 @@ const ROUTES: [(&str, &str); 57] = [
     ("get", "/-/placement"),
     ("get", "/readyz"),
     ("get", "/status"),
-    ("get", "/tokens"),
     ("get", "/{bucket}/{key}"),
     ("head", "/blobs/{id}"),
     ("head", "/blobs/{id}/{name}"),
@@ -56,7 +58,7 @@ const ROUTES: [(&str, &str); 57] = [
     ("post", "/-/placement"),
     ("post", "/scrub"),
     ("post", "/shares"),
-    ("post", "/tokens"),
+    ("post", "/-/keys"),
     ("put", "/"),
     ("put", "/-/buckets/{bucket}"),
     ("put", "/blobs/{id}"),
@@ -105,12 +107,19 @@ fn everything_described_is_answered_by_its_route() {
         // A stream does not end unless it is refused.
         let query = if path.ends_with("/stream") { "?after=x" } else { "" };
         let filled = path.replace("{id}", GUID).replace("{file_name}", "a.txt").replace("{name}", "page.css") + query;
-        let filled = filled.replace("{bucket}", "assets").replace("{key}", "css/app.css");
+        let filled = filled.replace("{bucket}", "assets").replace("{key}", "css/app.css").replace("{token}", "x");
         node.put("/assets/css/app.css", b"x");
         assert!(!filled.contains('{'), "a parameter that this test does not know: {path}");
         if path == "/events" {
             // This stream cannot be refused. That it opens shows that its route answers.
             drop(gossip_cdn_cluster::Events::open(&node.server, &path, None));
+            continue;
+        }
+        if path == "/-/admin-key" {
+            // Only a locked node has an admin key, and it names the file only in the TLS of nodes.
+            let node = Node::locked();
+            let url = gossip_cdn_cluster::voice::Voice::new([1; 32]).to(&node);
+            assert_eq!(send("GET", &format!("{url}{path}"), &[], None).status, 200);
             continue;
         }
         let body = matches!(method.as_str(), "put" | "post").then_some(&b"x"[..]);

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use crate::api::expected::{PATH, assert_recent, keys};
-use gossip_cdn_cluster::{Network, Node, alive, eventually, node_binary, send};
+use gossip_cdn_cluster::{Network, Node, ROOT, alive, eventually, node_command, send};
 
 #[test]
 fn status_has_the_fields_that_programs_rely_on() {
@@ -139,11 +139,8 @@ fn every_answer_has_a_request_id_and_a_sane_one_of_the_client_is_kept() {
 }
 
 #[test]
-fn the_write_token_guards_uploads_deletes_and_members_and_nothing_else() {
-    let folder = tempfile::TempDir::new().unwrap();
-    let file = folder.path().join("token");
-    std::fs::write(&file, "secret\n").unwrap();
-    let node = Node::start(&["--no-bootstrap", "--write-token", file.to_str().unwrap()]);
+fn a_locked_node_takes_uploads_deletes_and_members_only_with_the_exact_key() {
+    let node = Node::locked();
     let writes: [(&str, &str, Option<&[u8]>); 6] = [
         ("PUT", "/a.txt", Some(b"a")),
         ("PUT", "/", Some(b"a")),
@@ -154,36 +151,35 @@ fn the_write_token_guards_uploads_deletes_and_members_and_nothing_else() {
     ];
     for (method, path, body) in writes {
         let json = ("content-type", "application/json");
-        for shown in ["", "Bearer wrong", "Bearer", "Basic secret", "secret", "Bearer secret2"] {
+        for shown in ["", "Bearer root:wrong", "Bearer root:", "Bearer", &format!("Basic {ROOT}"), ROOT, &format!("Bearer {ROOT}2")] {
             let answer = send(method, &node.url(path), &[json, ("authorization", shown)], body);
             answer.problem(401);
             assert!(answer.header("www-authenticate").starts_with("Bearer"), "{method} {path}");
         }
         send(method, &node.url(path), &[json], body).problem(401);
-        for shown in ["Bearer secret", "bearer secret"] {
+        for shown in [&format!("Bearer {ROOT}"), &format!("bearer {ROOT}")] {
             // A second delete finds a deleted blob.
             let answer = send(method, &node.url(path), &[json, ("authorization", shown)], body);
             assert!(matches!(answer.status, 200..=204 | 410), "{method} {path}: {}", answer.status);
         }
     }
     for path in ["/", "/blobs", "/status", "/members", "/healthz", "/readyz", "/metrics", "/openapi.json"] {
-        assert_eq!(node.get(path).status, 200, "{path}");
+        let answer = node.ask(ROOT, "GET", path);
+        assert!(answer.status == 200 && !answer.text().contains(ROOT.split_once(':').unwrap().1), "{path}");
     }
-    node.get(PATH).problem(410);
-    node.get(&format!("{PATH}/versions")).json();
-    assert!(!node.get("/").text().contains("secret"));
+    node.read(PATH).problem(410);
+    node.read(&format!("{PATH}/versions")).json();
 
-    // Other nodes are not clients, so they need no token.
-    let friend = Node::alone();
-    friend.introduce(&node);
+    // Other nodes are not clients, so they need no access key.
+    let friend = node.add_member(&[]);
     let path = friend.upload("b.txt", b"b");
-    eventually("gossip needs no token", || node.get(&path).body == b"b");
+    eventually("gossip needs no access key", || node.read(&path).body == b"b");
 }
 
 /// The log on stderr, until it serves, of a node that listens on every address.
 fn logged_at_the_start(flags: &[&str]) -> String {
     let folder = tempfile::TempDir::new().unwrap();
-    let mut child = Command::new(node_binary())
+    let mut child = node_command()
         .args(["node", "--listen", "0.0.0.0:0", "--advertise", "http://127.0.0.1:1", "--no-bootstrap", "--data"])
         .arg(folder.path().join("data"))
         .args(flags)
@@ -200,12 +196,9 @@ fn logged_at_the_start(flags: &[&str]) -> String {
 }
 
 #[test]
-fn a_node_beyond_loopback_warns_of_what_anybody_can_do_there() {
-    let folder = tempfile::TempDir::new().unwrap();
-    let file = folder.path().join("token");
-    std::fs::write(&file, "secret\n").unwrap();
-    let open = logged_at_the_start(&[]);
-    assert!(open.contains("WARN") && open.contains("--write-token"), "{open}");
-    let guarded = logged_at_the_start(&["--write-token", file.to_str().unwrap()]);
-    assert!(guarded.contains("WARN") && guarded.contains("every node") && !guarded.contains("--write-token"), "{guarded}");
+fn a_node_beyond_loopback_warns_of_what_anybody_can_do_there_unless_it_is_locked() {
+    let warns = |log: &str| log.lines().any(|line| line.contains("WARN") && line.to_lowercase().contains("anybody"));
+    let (open, locked) = (logged_at_the_start(&[]), logged_at_the_start(&["--closed"]));
+    assert!(warns(&open), "{open}");
+    assert!(!warns(&locked), "{locked}");
 }

@@ -2,8 +2,7 @@
 
 use gossip_cdn_cluster::Node;
 
-use crate::access::closed::{ELSEWHERE, run};
-use crate::access::tokens::{failure, token};
+use crate::access::closed::{ELSEWHERE, failure, run};
 
 #[test]
 fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
@@ -14,7 +13,7 @@ fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
         write(name, text);
     }
     let put = |flags: &[&str]| run(&node, &[&["put", path, "--to", "site/v1"], flags].concat());
-    assert_eq!(put(&["--token", &token(&node, &["--may", "write"])]), node.url("/site/v1/\n"));
+    assert_eq!(put(&["--token", &node.issue(&["write"])]), node.url("/site/v1/\n"));
     let versions = || ["/site/v1/css/a%20b%3F.css", "/site/v1/empty"].map(|path| node.get(path).header("version").to_owned());
     let before = versions();
     write("index.html", "two");

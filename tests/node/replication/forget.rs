@@ -1,8 +1,6 @@
 //! Tests that a dead member is removed from the membership list only at an operator's request.
 
-use std::process::Command;
-
-use gossip_cdn_cluster::{Network, Node, alive, eventually, node_binary};
+use gossip_cdn_cluster::{Network, Node, alive, eventually, node_command};
 
 const UNKNOWN: &str = "67e55044-10b1-826f-9247-bb680e5fe0c8";
 
@@ -14,7 +12,7 @@ fn state(node: &Node, id: &str) -> String {
 }
 
 fn forget(node: &Node, ids: &[&str]) -> (Option<i32>, String) {
-    let ended = Command::new(node_binary()).arg("forget").args(ids).args(["--node", &node.server.url]).output().unwrap();
+    let ended = node_command().arg("forget").args(ids).args(["--node", &node.server.url]).output().unwrap();
     (ended.status.code(), String::from_utf8(ended.stderr).unwrap())
 }
 
@@ -37,7 +35,7 @@ fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
         eventually("it is forgotten", || state(node, &gone) == "forgotten");
         assert!(node.get("/").text().contains("<b class=\"forgotten\">forgotten</b>"));
     }
-    let members = Command::new(node_binary()).args(["members", "--node", &network.nodes[1].server.url]).output().unwrap();
+    let members = node_command().args(["members", "--node", &network.nodes[1].server.url]).output().unwrap();
     assert!(String::from_utf8(members.stdout).unwrap().lines().any(|line| line.contains(&gone) && line.contains("forgotten")));
     network.nodes[2].restart();
     for node in &network.nodes {

@@ -1,9 +1,8 @@
 //! Tests heartbeats on the local network (`--lan`), using loopback. The nodes of each test share a separate UDP port.
 
 use std::net::UdpSocket;
-use std::process::Command;
 
-use gossip_cdn_cluster::{Node, alive, eventually, node_binary};
+use gossip_cdn_cluster::{Node, alive, eventually, node_command};
 use serde_json::json;
 
 /// The broadcast address of loopback with a free port.
@@ -131,7 +130,7 @@ fn what_cannot_work_is_said_at_the_start() {
         (&["--lan", "--cluster", "lan", "--listen", "[::1]:0"], 2, "IPv4"),
     ] {
         let folder = tempfile::TempDir::new().unwrap();
-        let mut command = Command::new(node_binary());
+        let mut command = node_command();
         command.args(["node", "--no-bootstrap", "--data"]).arg(folder.path().join("data"));
         if !flags.contains(&"--listen") {
             command.args(["--listen", "127.0.0.1:0"]);

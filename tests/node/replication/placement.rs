@@ -2,9 +2,8 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
 
-use gossip_cdn_cluster::{Network, Node, eventually, node_binary, noise};
+use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise};
 
 use crate::access::closed::{join, run};
 
@@ -41,7 +40,7 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
     assert_eq!(run(&network.nodes[1], &["settings", "away=1s"]).trim(), "copies=2\naway=1s");
     await_copies(&network, 2);
 
-    let refused = Command::new(node_binary()).args(["drain", "--node", &network.nodes[0].server.url]).output().unwrap();
+    let refused = node_command().args(["drain", "--node", &network.nodes[0].server.url]).output().unwrap();
     assert!(refused.status.code() == Some(1) && String::from_utf8(refused.stderr).unwrap().contains("settings copies=1"));
     network.nodes[0].server.kill();
     network.nodes[0].restart();
@@ -82,8 +81,8 @@ fn a_guest_publishes_no_more_than_it_gives_and_changes_no_setting() {
     ada.restart_with(&["--space", "10kB"]);
     eventually("she has both offers", || ada.placement("nodes").as_array().unwrap().len() == 2);
     let first = ada.upload("a", &noise(3000, 1));
-    assert!(ada.put("/b", &noise(3000, 3)).problem(507).contains("12000 bytes"));
-    ada.delete(&first);
+    assert!(ada.write("/b", &noise(3000, 3)).problem(507).contains("12000 bytes"));
+    ada.as_admin("DELETE", &first);
     ada.upload("b", &noise(3000, 3));
     assert!(ada.as_admin("POST", "/-/placement?copies=1").problem(403).contains("founder"));
 }

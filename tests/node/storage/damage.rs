@@ -2,9 +2,8 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use gossip_cdn_cluster::{Network, Node, eventually, node_binary, noise};
+use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise};
 
 /// Size of a payload that is kept in a file, not in the database. It has many groups of 16 KiB.
 const LARGE: usize = 3 << 20;
@@ -105,7 +104,7 @@ fn a_damaged_payload_that_nobody_else_has_is_missing_until_somebody_brings_it() 
 
 /// Runs the command line's `scrub` at a node. Returns its exit code and its output.
 fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
-    let output = Command::new(node_binary()).args(["scrub", "--json", "--node", &node.server.url]).output().unwrap();
+    let output = node_command().args(["scrub", "--json", "--node", &node.server.url]).output().unwrap();
     (output.status.code(), serde_json::from_slice(&output.stdout).unwrap())
 }
 

@@ -1,9 +1,8 @@
 //! Tests a node that stores its payloads in an external object store. A bucket on another node acts as that store.
 
 use std::path::Path;
-use std::process::Command;
 
-use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise, refusal};
+use gossip_cdn_cluster::{Node, Start, eventually, node_command, noise, refusal};
 
 const PREFIX: &str = "s3://tier/one";
 
@@ -15,7 +14,7 @@ fn start(store: &Node, flags: &[&str]) -> Start {
 }
 
 fn refused(data: &Path, Start { flags, variables, .. }: Start) -> String {
-    let mut command = Command::new(node_binary());
+    let mut command = node_command();
     refusal(
         command.args(["node", "--listen", "127.0.0.1:0", "--data"]).arg(data).args(flags).envs(variables).env("GOSSIP_CDN_LOG", "error"),
     )
@@ -39,7 +38,7 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
     node.server.kill();
     node.restart();
     assert!(node.get(&first).problem(503).contains("object store") && node.get(&second).body == small);
-    let doctor = Command::new(node_binary()).args(["doctor", "--node", &node.server.url]).output().unwrap();
+    let doctor = node_command().args(["doctor", "--node", &node.server.url]).output().unwrap();
     assert!(!doctor.status.success() && String::from_utf8(doctor.stdout).unwrap().contains("the object store is failing"));
 
     store.restart();

@@ -79,6 +79,12 @@ impl Browser {
         self.wait(self.client.goto(url));
     }
 
+    /// Opens an empty tab and switches to it.
+    pub fn new_tab(&self) {
+        let tab = self.wait(self.client.new_window(true));
+        self.wait(self.client.switch_to_window(tab.handle));
+    }
+
     /// Runs a function body in the page.
     pub fn js(&self, script: &str, arguments: Vec<Value>) -> Value {
         self.wait(self.client.execute(script, arguments))

@@ -48,6 +48,7 @@ fn record(number: u32) -> RecordEntry {
         media_type: "text/plain".to_owned(),
         file_name: Some(format!("photo {number:06}.txt")),
         object: None,
+        is_public: false,
     });
     let mut versions = Record::default();
     versions.insert(Version { stamp, origin, content, clock: [(origin, stamp)].into_iter().collect(), more: Default::default() });

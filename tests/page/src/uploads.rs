@@ -173,20 +173,3 @@ fn an_upload_that_is_refused_says_why_and_can_be_tried_again() {
     browser.says(".upload .note", "not uploaded");
     assert!(browser.text(".upload").contains("Try again"));
 }
-
-#[test]
-fn a_node_that_wants_its_token_is_given_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let token = file(folder.path(), "token", b"a-long-enough-secret-of-this-node");
-    let node = Node::start(&["--no-bootstrap", "--write-token", token.to_str().unwrap()]);
-    let path = file(folder.path(), "a.txt", b"a");
-    let browser = Browser::at(&node.url("/"));
-    browser.type_into("#files", path.to_str().unwrap());
-    browser.says("dialog", "write token");
-    browser.type_into("dialog input", "a wrong one");
-    browser.press("Use token");
-    browser.says("dialog", "token is not correct");
-    browser.type_into("dialog input", "a-long-enough-secret-of-this-node");
-    browser.press("Use token");
-    browser.says(".result .name", "a.txt");
-}

@@ -42,6 +42,7 @@ impl Wish {
             media_type: "application/octet-stream".into(),
             file_name: seed.is_multiple_of(3).then(|| format!("{seed}.bin")),
             object: None,
+            is_public: false,
         };
         Self::of(blob, Change::Put(payload), Some(bytes))
     }

@@ -24,7 +24,7 @@ use gossip_cdn_protocol::history::message::Message;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::calls::TransferId;
 use gossip_cdn_protocol::model::condition::{Decision, Subject};
-use gossip_cdn_protocol::model::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
 use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::store::Missing;
@@ -106,7 +106,7 @@ pub(crate) struct Platter {
     layout: Layout,
     members: BTreeMap<NodeId, Member>,
     contacts: Vec<String>,
-    ledger: Vec<LedgerEntry>,
+    ledger: Ledger,
     history: MemoryHistory,
     decisions: BTreeMap<Subject, Decision>,
     /// The payloads of the conditional writes that the history keeps undelivered.

@@ -82,7 +82,7 @@ impl Transcript {
                 let each = acks.acks.iter().map(|ack| format!("{}={}", blob(ack.id), self.version_id(ack.version)));
                 format!("receipts [{}]", each.collect::<Vec<_>>().join(" "))
             }
-            Request::Grants(grants) => format!("{} grants", grants.entries.len()),
+            Request::Grants(grants) => format!("{} grants", grants.ledger.entries().count()),
             Request::Show(show) => format!("show [{}]", self.entries(&show.records)),
             Request::Holds(holds) => format!("holds {}?", hash(holds.hash)),
             Request::Keeps(asked) => format!("keeps [{}]?", hashes(&asked.hashes)),
@@ -115,7 +115,7 @@ impl Transcript {
                 let next = page.next.map_or_else(String::new, |next| format!(", more after {}", blob(next)));
                 format!("snapshot give [{}]{next}", self.entries(&page.give))
             }
-            Answer::Grants(grants) => format!("{} grants", grants.entries.len()),
+            Answer::Grants(grants) => format!("{} grants", grants.ledger.entries().count()),
             Answer::Holds(answer) => if answer.holds { "held" } else { "not held" }.into(),
             Answer::Keeps(kept) => format!("keeps [{}]", hashes(&kept.hashes)),
             Answer::Layout(layout) => format!("layout of {}", layout.offers.len()),

@@ -1,103 +1,99 @@
-//! The ledger: a replicated list of the tokens and S3 key pairs that one owner's nodes have issued. Each entry is
-//! called a grant. The ledger serves as the revocation list, and counts the bytes uploaded under each grant.
+//! The ledger: the replicated list of one owner's access keys, and of the keys and shared links that were revoked.
 //!
-//! 1. The ledger is a CRDT, so merges give the same result in any order: a revocation is permanent, and each node's
-//!    byte counter only grows.
-//! 2. A ledger keeps at most [`MAX_KEPT`] grants, and drops those with the earliest expiry time first. This rule does
+//! 1. The ledger is a CRDT, so merges give the same result in any order. A revocation is permanent, and each node's
+//!    count of uploaded bytes only grows.
+//! 2. Revoking a key deletes it, including its secret. Only its id and expiry time remain.
+//! 3. Both lists have a maximum length. When a list is full, the entries that expire first are dropped. This rule does
 //!    not use the current time, so a wrong clock loses nothing.
-//! 3. Dropping a revoked grant must not make its token valid again. So when the ledger is full, a grant that is not
-//!    listed counts as revoked if it expires before all listed grants.
+//! 4. Dropping a revocation never makes a key or link valid again. Once the list of revocations is full, everything
+//!    that expires before all listed revocations counts as revoked.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Grant, GrantId, Invalid};
+use super::{Invalid, IssuedKey, KeyId};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
 
-/// A node issues no grant while so many have not reached their end.
+/// The maximum number of unexpired keys that a node will issue.
 pub const MAX_CURRENT: usize = 1000;
-/// Most entries. The rest beyond [`MAX_CURRENT`] is room for grants that several nodes issue at the same time.
+/// The maximum number of keys kept. The margin over [`MAX_CURRENT`] is for keys that nodes issue concurrently.
 pub const MAX_KEPT: usize = 1024;
-/// Most nodes that count bytes for one grant. With that many, the largest ledger still fits into one message.
+/// The maximum number of revocations kept.
+pub const MAX_REVOKED: usize = 4096;
+/// With this many unexpired revocations, a node issues no more keys. There is still room to revoke every existing key.
+pub const MAX_REVOKED_TO_ISSUE: usize = 3000;
+/// With this many unexpired revocations of links, a node revokes no more links. So links cannot fill the list.
+pub const MAX_REVOKED_LINKS: usize = 1000;
+/// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one message.
 pub const MAX_COUNTING: usize = 48;
-/// Longest name of a grant, and longest secret, in bytes.
-pub const MAX_NAME: usize = 64;
 
-/// A grant, and what became of it.
+/// A key, and how much it has uploaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerEntry {
-    /// The grant.
-    pub grant: Grant,
-    /// What it is for, in the words of a person; at most [`MAX_NAME`] bytes.
-    pub name: String,
-    /// The secret, if the client shows a key pair instead of a token.
-    pub pair: Option<PairSecret>,
-    /// Whether an administrator revoked it.
-    pub revoked: bool,
-    /// The bytes that each node has taken, if the grant limits them; at most [`MAX_COUNTING`] nodes.
+    /// The key.
+    pub key: IssuedKey,
+    /// The bytes that each node has accepted, if the key has an upload limit; at most [`MAX_COUNTING`] nodes.
     pub used: BTreeMap<NodeId, u64>,
 }
 
-/// The secret of a key pair. `Debug` hides it.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PairSecret {
-    /// The text that the client has; at most [`MAX_NAME`] bytes.
-    pub secret: String,
-    /// How many nodes of the owner had been expelled when it was made. The next expulsion ends it.
-    pub expulsions: usize,
-}
-
-/// A client's change of the ledger.
+/// A change that a client makes to the ledger.
 #[derive(Debug, Clone)]
 pub enum LedgerChange {
-    /// Enter a new grant.
-    Issue(Box<LedgerEntry>),
-    /// Revoke a grant.
-    Revoke(GrantId),
-    /// Count bytes that a client has uploaded to this node.
-    Charge(Grant, u64),
+    /// Add a new key.
+    Issue(Box<IssuedKey>),
+    /// Revoke a key.
+    RevokeKey(KeyId),
+    /// Revoke the shared link that has this id and expiry time.
+    RevokeLink(KeyId, WallTime),
+    /// Count bytes that a key has uploaded to this node.
+    Charge(KeyId, u64),
 }
 
 /// Why the ledger was not changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LedgerError {
-    /// [`MAX_CURRENT`] grants have not reached their end.
-    Full,
-    /// The ledger has no such grant.
+    /// [`MAX_CURRENT`] or [`MAX_REVOKED_TO_ISSUE`] is reached.
+    TooManyKeys,
+    /// [`MAX_REVOKED_LINKS`] is reached.
+    TooManyLinks,
+    /// The ledger has no such key.
     Unknown,
-    /// The grant has only so many bytes left.
+    /// The key may upload only this many more bytes.
     Spent(u64),
-    /// [`MAX_COUNTING`] other nodes count bytes for the grant.
+    /// [`MAX_COUNTING`] other nodes count bytes for the key.
     TooManyNodes,
     /// The disk failed.
     Store(StoreError),
 }
 
-/// The grants of one owner, as one node knows them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ledger(BTreeMap<GrantId, LedgerEntry>);
+/// The keys and revocations of one owner, as one node knows them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    /// At most [`MAX_KEPT`] keys, none of them revoked.
+    keys: BTreeMap<KeyId, LedgerEntry>,
+    /// At most [`MAX_REVOKED`] ids of keys and links, each with its expiry time.
+    revoked: BTreeMap<KeyId, WallTime>,
+}
 
 impl LedgerEntry {
-    /// The entry of a token without a name that was never used.
-    pub fn new(grant: Grant) -> Self {
-        Self { grant, name: String::new(), pair: None, revoked: false, used: BTreeMap::new() }
-    }
-
-    /// The bytes that all nodes have taken.
+    /// The bytes that the key has uploaded to all nodes.
     pub fn used_bytes(&self) -> u64 {
         self.used.values().copied().fold(0, u64::saturating_add)
     }
 
+    /// How many more bytes the key may upload; `None` if it has no limit.
+    pub fn bytes_left(&self) -> Option<u64> {
+        Some(self.key.bytes?.saturating_sub(self.used_bytes()))
+    }
+
     fn merge(&mut self, other: Self) {
-        // These differ if a node met the token before its entry, and so does not know the name.
-        if (&other.grant, &other.name, &other.pair) > (&self.grant, &self.name, &self.pair) {
-            (self.grant, self.name, self.pair) = (other.grant, other.name, other.pair);
+        // Two keys have the same id only if a node misbehaves. All nodes must still choose the same one.
+        if other.key > self.key {
+            self.key = other.key;
         }
-        self.revoked |= other.revoked;
         for (node, bytes) in other.used {
             let held = self.used.entry(node).or_default();
             *held = bytes.max(*held);
@@ -109,91 +105,108 @@ impl LedgerEntry {
 }
 
 impl Ledger {
-    /// A ledger of these entries.
-    pub fn new(entries: Vec<LedgerEntry>) -> Self {
-        let mut ledger = Self::default();
-        ledger.merge(entries);
-        ledger
+    /// All keys that are not revoked, in the order of their ids.
+    pub fn entries(&self) -> impl Iterator<Item = &LedgerEntry> {
+        self.keys.values()
     }
 
-    /// All entries, in the order of their ids.
-    pub fn entries(&self) -> Vec<LedgerEntry> {
-        self.0.values().cloned().collect()
+    /// The entry of a key, whether or not the key has expired.
+    pub fn entry(&self, id: KeyId) -> Result<&LedgerEntry, Invalid> {
+        self.keys.get(&id).ok_or_else(|| if self.revoked.contains_key(&id) { Invalid::Revoked } else { Invalid::Unknown })
     }
 
-    /// The entry of a grant.
-    pub fn entry(&self, id: GrantId) -> Option<&LedgerEntry> {
-        self.0.get(&id)
+    /// Whether the key or link with this id and expiry time is revoked.
+    pub fn is_revoked(&self, id: KeyId, until: WallTime) -> bool {
+        let may_be_dropped = || self.revoked.len() == MAX_REVOKED && self.revoked.iter().all(|(other, end)| (*end, *other) > (until, id));
+        self.revoked.contains_key(&id) || may_be_dropped()
     }
 
-    /// A number that is equal for equal ledgers; `None` for an empty one.
+    /// Whether a ledger from another node is within all limits.
+    pub fn is_well_formed(&self) -> bool {
+        let is_valid =
+            |(id, entry): (&KeyId, &LedgerEntry)| *id == entry.key.id && entry.key.is_well_formed() && entry.used.len() <= MAX_COUNTING;
+        self.keys.len() <= MAX_KEPT && self.revoked.len() <= MAX_REVOKED && self.keys.iter().all(is_valid)
+    }
+
+    /// A number that is equal for equal ledgers; `None` for an empty ledger.
     pub fn fingerprint(&self) -> Option<u64> {
-        self.0.first_key_value()?;
-        let hash = blake3::hash(&serde_json::to_vec(&self.0).expect("the ledger serializes to JSON because all map keys are strings"));
-        hash.as_bytes().first_chunk().copied().map(u64::from_be_bytes)
+        let json = (*self != Self::default()).then(|| serde_json::to_vec(self).expect("the keys of both maps serialise as strings"))?;
+        blake3::hash(&json).as_bytes().first_chunk().copied().map(u64::from_be_bytes)
     }
 
-    /// Takes in the entries of another ledger.
-    pub fn merge(&mut self, entries: Vec<LedgerEntry>) {
-        for entry in entries {
-            self.0.entry(entry.grant.id).or_insert_with(|| LedgerEntry::new(entry.grant)).merge(entry);
+    /// Removes the keys for which `keep` returns false, without revoking them.
+    pub fn retain(&mut self, keep: impl Fn(&IssuedKey) -> bool) {
+        self.keys.retain(|_, entry| keep(&entry.key));
+    }
+
+    /// Merges another ledger into this one.
+    pub fn merge(&mut self, other: Self) {
+        for (id, until) in other.revoked {
+            let held = self.revoked.entry(id).or_default();
+            *held = until.max(*held);
         }
-        let mut ranks: Vec<_> = self.0.values().map(|entry| rank(&entry.grant)).collect();
-        ranks.sort_unstable();
-        for (_, id) in ranks.iter().rev().skip(MAX_KEPT) {
-            self.0.remove(id);
+        for (id, entry) in other.keys {
+            self.keys.entry(id).or_insert_with(|| entry.clone()).merge(entry);
         }
+        self.trim();
     }
 
-    /// Checks that a grant has neither expired nor been revoked.
-    pub fn check(&self, grant: &Grant, now: WallTime) -> Result<(), Invalid> {
-        if now >= grant.until {
-            return Err(Invalid::Expired(grant.until));
-        }
-        let is_dropped = || self.0.len() == MAX_KEPT && self.0.values().all(|entry| rank(&entry.grant) > rank(grant));
-        if self.entry(grant.id).map_or_else(is_dropped, |entry| entry.revoked) { Err(Invalid::Revoked) } else { Ok(()) }
-    }
-
-    /// The bytes that a grant has left; `None` if it has no limit.
-    pub fn bytes_left(&self, grant: &Grant) -> Option<u64> {
-        Some(grant.bytes?.saturating_sub(self.entry(grant.id).map_or(0, LedgerEntry::used_bytes)))
-    }
-
-    /// Makes a change at the node `me`. A fault leaves the ledger as it was.
+    /// Makes a change on the node `me`. An error leaves the ledger unchanged.
     pub fn apply(&mut self, change: LedgerChange, me: NodeId, now: WallTime) -> Result<(), LedgerError> {
+        let revoked = || self.revoked.iter().filter(|(_, until)| **until > now);
         match change {
-            LedgerChange::Issue(entry) => {
-                if self.0.values().filter(|entry| entry.grant.until > now).count() >= MAX_CURRENT {
-                    return Err(LedgerError::Full);
+            LedgerChange::Issue(key) => {
+                if self.entries().filter(|entry| entry.key.until > now).count() >= MAX_CURRENT || revoked().count() >= MAX_REVOKED_TO_ISSUE
+                {
+                    return Err(LedgerError::TooManyKeys);
                 }
-                self.merge(vec![*entry]);
+                self.keys.insert(key.id, LedgerEntry { key: *key, used: BTreeMap::new() });
             }
-            LedgerChange::Revoke(id) => self.0.get_mut(&id).ok_or(LedgerError::Unknown)?.revoked = true,
-            LedgerChange::Charge(grant, bytes) => {
-                if let Some(left) = self.bytes_left(&grant).filter(|left| *left < bytes) {
-                    return Err(LedgerError::Spent(left));
-                }
-                let mut entry = self.entry(grant.id).cloned().unwrap_or_else(|| LedgerEntry::new(grant));
-                let used = entry.used.entry(me).or_default();
-                *used = used.saturating_add(bytes);
-                if entry.used.len() > MAX_COUNTING {
-                    return Err(LedgerError::TooManyNodes);
-                }
-                self.merge(vec![entry]);
+            LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink(id, _) if self.revoked.contains_key(&id) => {}
+            LedgerChange::RevokeKey(id) => {
+                self.revoked.insert(id, self.keys.get(&id).ok_or(LedgerError::Unknown)?.key.until);
             }
+            LedgerChange::RevokeLink(id, until) => {
+                if revoked().filter(|(id, _)| id.0 & super::link::LINK_BIT != 0).count() >= MAX_REVOKED_LINKS {
+                    return Err(LedgerError::TooManyLinks);
+                }
+                self.revoked.insert(id, until);
+            }
+            LedgerChange::Charge(id, bytes) => return self.charge(id, me, bytes),
         }
+        self.trim();
         Ok(())
     }
+
+    fn charge(&mut self, id: KeyId, me: NodeId, bytes: u64) -> Result<(), LedgerError> {
+        let entry = self.keys.get_mut(&id).ok_or(LedgerError::Unknown)?;
+        if let Some(left) = entry.bytes_left().filter(|left| *left < bytes) {
+            return Err(LedgerError::Spent(left));
+        }
+        if entry.used.len() >= MAX_COUNTING && !entry.used.contains_key(&me) {
+            return Err(LedgerError::TooManyNodes);
+        }
+        let used = entry.used.entry(me).or_default();
+        *used = used.saturating_add(bytes);
+        Ok(())
+    }
+
+    /// Deletes revoked keys, and cuts both lists to their maximum lengths.
+    fn trim(&mut self) {
+        keep_latest(&mut self.revoked, MAX_REVOKED, |until| *until);
+        let mut keys = std::mem::take(&mut self.keys);
+        keys.retain(|id, entry| !self.is_revoked(*id, entry.key.until));
+        keep_latest(&mut keys, MAX_KEPT, |entry| entry.key.until);
+        self.keys = keys;
+    }
 }
 
-/// A full ledger drops the grant of the lowest rank.
-fn rank(grant: &Grant) -> (WallTime, GrantId) {
-    (grant.until, grant.id)
-}
-
-impl fmt::Debug for PairSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PairSecret(..)")
+/// Keeps the `most` entries that expire last.
+fn keep_latest<T>(entries: &mut BTreeMap<KeyId, T>, most: usize, until: impl Fn(&T) -> WallTime) {
+    let mut ranks: Vec<_> = entries.iter().map(|(id, entry)| (until(entry), *id)).collect();
+    ranks.sort_unstable();
+    for (_, id) in ranks.iter().rev().skip(most) {
+        entries.remove(id);
     }
 }
 
@@ -203,7 +216,10 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::model::grant::tests::grant;
+    use crate::model::grant::link::LINK_BIT;
+    use crate::model::grant::scope::{KeyScope, MAX_PERMISSIONS, MAX_SCOPE};
+    use crate::model::grant::tests::key;
+    use crate::model::grant::{MAX_NAME, NEVER, Secret};
 
     const NOW: WallTime = WallTime(0);
 
@@ -211,42 +227,69 @@ mod tests {
         NodeId(Uuid::from_u128(number as u128))
     }
 
-    fn entry() -> impl Strategy<Value = LedgerEntry> {
+    fn of_keys(keys: impl IntoIterator<Item = IssuedKey>) -> Ledger {
+        Ledger { keys: keys.into_iter().map(|key| (key.id, LedgerEntry { key, used: BTreeMap::new() })).collect(), ..Ledger::default() }
+    }
+
+    fn of_revocations(ids: std::ops::Range<usize>, until: u64) -> Ledger {
+        Ledger { revoked: ids.map(|id| (KeyId(id as u64), WallTime(until))).collect(), ..Ledger::default() }
+    }
+
+    fn merged<const N: usize>(ledgers: [&Ledger; N]) -> Ledger {
+        let mut sum = Ledger::default();
+        ledgers.into_iter().for_each(|ledger| sum.merge(ledger.clone()));
+        sum
+    }
+
+    fn ledger() -> impl Strategy<Value = Ledger> {
         let used = prop::collection::btree_map((0..2 * MAX_COUNTING).prop_map(node), 0..9_u64, 0..MAX_COUNTING);
-        (0..3_u64, "a?", any::<bool>(), used).prop_map(|(id, name, revoked, used)| LedgerEntry {
-            grant: grant(id, 9),
-            name,
-            pair: None,
-            revoked,
-            used,
-        })
+        let entry =
+            (0..4_u64, "a?", used).prop_map(|(id, name, used)| (KeyId(id), LedgerEntry { key: IssuedKey { name, ..key(id, 9) }, used }));
+        let revoked = prop::collection::btree_map((0..4_u64).prop_map(KeyId), (0..9_u64).prop_map(WallTime), 0..2);
+        (prop::collection::vec(entry, 0..4), revoked).prop_map(|(keys, revoked)| Ledger { keys: keys.into_iter().collect(), revoked })
     }
 
     proptest! {
         #[test]
-        fn ledgers_merge_alike_in_any_order_and_any_number_of_times(a in prop::collection::vec(entry(), 0..6), b in prop::collection::vec(entry(), 0..6)) {
-            let mut merged = Ledger::new(b.clone());
-            merged.merge(Ledger::new(a.clone()).entries());
-            merged.merge(b.clone());
-            prop_assert_eq!(merged, Ledger::new([a, b].concat()));
+        fn ledgers_merge_alike_in_any_order_and_any_number_of_times(a in ledger(), b in ledger(), c in ledger()) {
+            prop_assert_eq!(merged([&c, &merged([&b, &a]), &b]), merged([&a, &b, &c]));
         }
     }
 
     #[test]
-    fn a_full_ledger_issues_nothing_and_revives_nothing() {
-        let mut ledger = Ledger::new(vec![LedgerEntry { revoked: true, ..LedgerEntry::new(grant(0, 5)) }]);
-        ledger.merge((1..=MAX_KEPT as u64).map(|id| LedgerEntry::new(grant(id, 9))).collect());
-        assert_eq!((ledger.entry(GrantId(0)), ledger.check(&grant(0, 5), NOW)), (None, Err(Invalid::Revoked)));
-        let issue = LedgerChange::Issue(Box::new(LedgerEntry::new(grant(5000, 20))));
-        assert_eq!(ledger.apply(issue.clone(), node(0), NOW), Err(LedgerError::Full));
-        assert_eq!(ledger.apply(issue, node(0), WallTime(9)), Ok(()));
-        assert_eq!((ledger.entries().len(), ledger.check(&grant(5000, 20), WallTime(9))), (MAX_KEPT, Ok(())));
+    fn a_revoked_key_stays_revoked_even_after_its_revocation_is_dropped() {
+        let stale = of_keys([key(0, 5)]);
+        let mut ledger = stale.clone();
+        assert_eq!(ledger.apply(LedgerChange::RevokeKey(KeyId(0)), node(0), NOW), Ok(()));
+        assert_eq!(merged([&ledger, &stale]).entry(KeyId(0)), Err(Invalid::Revoked));
+        ledger.merge(of_revocations(1..MAX_REVOKED + 1, 9));
+        assert_eq!(merged([&ledger, &stale]).entry(KeyId(0)), Err(Invalid::Unknown));
+        assert!(ledger.is_revoked(KeyId(0), WallTime(5)) && !ledger.is_revoked(KeyId(0), WallTime(10)));
+    }
+
+    #[test]
+    fn a_full_ledger_issues_a_key_once_another_has_expired_or_was_revoked() {
+        let full = of_keys((0..MAX_CURRENT as u64).map(|id| key(id, 9)));
+        let issue = |mut ledger: Ledger, now| ledger.apply(LedgerChange::Issue(Box::new(key(5000, 20))), node(0), WallTime(now));
+        assert_eq!((issue(full.clone(), 0), issue(full.clone(), 9)), (Err(LedgerError::TooManyKeys), Ok(())));
+        assert_eq!(issue(merged([&full, &of_revocations(0..1, 9)]), 0), Ok(()));
+        assert_eq!(issue(of_revocations(0..MAX_REVOKED_TO_ISSUE, 9), 0), Err(LedgerError::TooManyKeys));
+    }
+
+    #[test]
+    fn revoked_links_leave_room_to_issue_and_revoke_keys() {
+        let mut ledger = Ledger::default();
+        let mut apply = |change| ledger.apply(change, node(0), NOW);
+        let link = |id: usize| LedgerChange::RevokeLink(KeyId(id as u64 | LINK_BIT), NEVER);
+        assert!((0..MAX_REVOKED_LINKS).all(|id| apply(link(id)).is_ok()));
+        assert_eq!(apply(link(MAX_REVOKED_LINKS)), Err(LedgerError::TooManyLinks));
+        assert_eq!((apply(LedgerChange::Issue(Box::new(key(1, 9)))), apply(LedgerChange::RevokeKey(KeyId(1)))), (Ok(()), Ok(())));
     }
 
     #[test]
     fn the_bytes_of_all_nodes_add_up_to_the_limit() {
-        let mut ledger = Ledger::default();
-        let mut charge = |at, bytes| ledger.apply(LedgerChange::Charge(grant(1, 9), bytes), node(at), NOW);
+        let mut ledger = of_keys([key(1, 9)]);
+        let mut charge = |at, bytes| ledger.apply(LedgerChange::Charge(KeyId(1), bytes), node(at), NOW);
         assert!((0..MAX_COUNTING).all(|at| charge(at, 2).is_ok()));
         assert_eq!(charge(MAX_COUNTING, 1), Err(LedgerError::TooManyNodes));
         assert_eq!((charge(0, 5), charge(0, 4)), (Err(LedgerError::Spent(4)), Ok(())));
@@ -254,10 +297,19 @@ mod tests {
 
     #[test]
     fn the_largest_ledger_fits_into_one_message() {
-        let name = "\0".repeat(MAX_NAME);
-        let pair = Some(PairSecret { secret: name.clone(), expulsions: usize::MAX });
-        let used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect();
-        let entry = LedgerEntry { grant: Grant { bytes: Some(u64::MAX), ..grant(1, u64::MAX) }, name, pair, revoked: false, used };
-        assert!((serde_json::to_vec(&entry).unwrap().len() + 32) * MAX_KEPT < crate::wire::MAX_BODY);
+        let permission = format!("{:a<1$}", "read:photos/", MAX_SCOPE / MAX_PERMISSIONS);
+        let largest = IssuedKey {
+            secret: Secret::new("a".repeat(MAX_NAME)),
+            name: "\"".repeat(MAX_NAME),
+            scope: KeyScope::parse(vec![permission; MAX_PERMISSIONS]).unwrap(),
+            bytes: Some(u64::MAX),
+            expulsions: usize::MAX,
+            ..key(0, u64::MAX)
+        };
+        let mut ledger = of_keys((0..MAX_KEPT as u64).map(|id| IssuedKey { id: KeyId(id), ..largest.clone() }));
+        ledger.keys.values_mut().for_each(|entry| entry.used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect());
+        ledger.revoked = of_revocations(0..MAX_REVOKED, u64::MAX).revoked;
+        assert!(ledger.is_well_formed());
+        assert!(serde_json::to_vec(&ledger).unwrap().len() + 1024 < crate::wire::MAX_BODY);
     }
 }

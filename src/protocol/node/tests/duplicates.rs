@@ -146,6 +146,7 @@ fn put() -> crate::model::condition::Change {
         media_type: "text/plain".into(),
         file_name: None,
         object: None,
+        is_public: false,
     })
 }
 

@@ -1,10 +1,9 @@
 //! Measures replica placement with three copies per blob, when nodes are lost, small, full or drained.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use gossip_cdn_cluster::{Network, Node, Start, node_binary};
+use gossip_cdn_cluster::{Network, Node, Start, node_command};
 
 use crate::harness::client::Client;
 use crate::harness::report::{Amount, Broken, Report, claim, quantile, remark};
@@ -203,7 +202,7 @@ pub(crate) fn drain(bytes: u64) -> Result<Report, Broken> {
     }
     report.note("payloads that the drained node still keeps while one node is silent", &drained.placement("kept").to_string());
     network.nodes[2].server.signal("CONT");
-    let said = Command::new(node_binary()).args(["drain", "--node", &drained.server.url]).output()?;
+    let said = node_command().args(["drain", "--node", &drained.server.url]).output()?;
     claim(said.status.success(), || String::from_utf8_lossy(&said.stderr).into_owned())?;
     report.note(String::from_utf8_lossy(&said.stdout).trim(), &Amount::Time(start.elapsed()).to_string());
     drop(drained);

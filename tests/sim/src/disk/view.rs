@@ -9,7 +9,7 @@ use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
 use gossip_cdn_protocol::model::condition::{Decision, Subject};
-use gossip_cdn_protocol::model::grant::ledger::LedgerEntry;
+use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
 use gossip_cdn_protocol::model::layout::Layout;
@@ -29,7 +29,7 @@ impl Store for View {
         Ok(self.0.borrow().decisions.get(&subject).copied())
     }
 
-    fn ledger(&self) -> Result<Vec<LedgerEntry>, StoreError> {
+    fn ledger(&self) -> Result<Ledger, StoreError> {
         Ok(self.0.borrow().ledger.clone())
     }
 

@@ -1,0 +1,154 @@
+//! The `key` command: issues, lists and revokes access keys, and backs up the owner key.
+
+use awc::http::Method;
+use clap::{Args, Subcommand};
+use gossip_cdn_protocol::model::grant::KeyId;
+use gossip_cdn_protocol::model::grant::scope::KeyScope;
+use gossip_cdn_schema::access::AccessKeyRequest;
+use gossip_cdn_schema::size::Size;
+use gossip_cdn_schema::time::Span;
+use serde_json::Value;
+
+use super::client::collect;
+use super::error::{CommandError, Tally};
+use super::list::delete;
+use super::screen::{Screen, bytes, entries, printable, table, text_of};
+use super::{Connection, Outcome, owners};
+
+/// What an application usually needs.
+const DEFAULT_RIGHTS: &str = "read,write,delete";
+
+/// Arguments of `key`.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    #[command(subcommand)]
+    command: KeyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum KeyCommand {
+    /// Issue an access key; prints its id and secret as environment variables
+    #[command(after_help = "Example: gossip-cdn key create shop --bucket shop\n         \
+                            gossip-cdn key create restic --may read,create:backups --may delete:backups/locks/")]
+    Create(CreateArgs),
+    /// List the issued keys, without their secrets
+    Ls {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Revoke issued keys on all your nodes, and with them the shared links that they created
+    Revoke {
+        /// Key ids, as shown by `gossip-cdn key ls`
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<KeyId>,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Print the owner key as one line; to restore it, pass that line to --join on a node
+    Backup(Connection),
+}
+
+#[derive(Debug, Args)]
+struct CreateArgs {
+    /// What the key is for; shown by `gossip-cdn key ls`
+    name: Option<String>,
+    /// Limit the key to this bucket, or to a prefix in it; can be repeated
+    #[arg(long = "bucket", value_name = "BUCKET[/PREFIX]")]
+    buckets: Vec<String>,
+    /// Rights, comma-separated: read, write, create (upload but not replace), delete, metrics, admin. Without a bucket,
+    /// they apply to each --bucket, or else to everything; can be repeated [default: read,write,delete]
+    #[arg(long, value_name = "RIGHTS[:BUCKET[/PREFIX]]")]
+    may: Vec<String>,
+    /// How long the key is valid, such as 90m, 24h or 365d [default: until it is revoked]
+    #[arg(long = "for", value_name = "TIME")]
+    span: Option<Span>,
+    /// How much the key may upload in total, such as 10G [default: no limit]
+    #[arg(long, value_name = "SIZE")]
+    bytes: Option<Size>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
+    match arguments.command {
+        KeyCommand::Create(arguments) => create(screen, arguments).await,
+        KeyCommand::Ls { json, connection } => {
+            let found: Value = connection.admin().await?.json("/-/keys").await?;
+            screen.raw(&if json { format!("{found}\n") } else { rows(&found) }).map(|()| Tally::default())
+        }
+        KeyCommand::Revoke { ids, connection } => delete(screen, &connection.admin().await?, "/-/keys", ids.iter()).await,
+        KeyCommand::Backup(connection) => owners::back_up(screen, connection).await,
+    }
+}
+
+/// The permissions in a node's description of a key.
+pub(crate) fn permissions(key: &Value) -> String {
+    printable(&Vec::from_iter(entries(key, "may").filter_map(Value::as_str)).join(" "))
+}
+
+async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
+    let CreateArgs { name, buckets, may, span, bytes, json, connection } = arguments;
+    let may = scope(may, &buckets);
+    KeyScope::parse(&may).map_err(|bad| CommandError::Usage(bad.to_string()))?;
+    let (seconds, bytes) = (span.map(|span| span.0.as_secs()), bytes.map(|size| size.0));
+    let client = connection.admin().await?;
+    let sent = client.write(Method::POST, "/-/keys").send_json(&AccessKeyRequest { name: name.unwrap_or_default(), may, seconds, bytes });
+    let key: Value = client.parse(&collect(client.success(sent).await?).await?)?;
+    let [id, secret, until] = ["id", "secret", "until"].map(|field| text_of(&key, field));
+    screen.line(&if json { key.to_string() } else { format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}") })?;
+    screen.note(&format!(
+        "The secret is shown only once. The key has the permissions {} on all your nodes until {}. It works in S3 clients, \
+         `curl -u ID:SECRET`, the web UI and `gossip-cdn login`. To revoke it: gossip-cdn key revoke {id}",
+        permissions(&key),
+        if until.is_empty() { "it is revoked" } else { until.as_str() }
+    ));
+    Ok(Tally::default())
+}
+
+/// The permissions that `--may` and `--bucket` stand for together.
+fn scope(may: Vec<String>, buckets: &[String]) -> Vec<String> {
+    let (placed, mut unplaced): (Vec<_>, Vec<_>) = may.into_iter().partition(|permission| permission.contains(':'));
+    if unplaced.is_empty() && (placed.is_empty() || !buckets.is_empty()) {
+        unplaced.push(DEFAULT_RIGHTS.to_owned());
+    }
+    if !buckets.is_empty() {
+        unplaced = buckets.iter().map(|bucket| format!("{}:{bucket}", unplaced.join(","))).collect();
+    }
+    [unplaced, placed].concat()
+}
+
+fn rows(found: &Value) -> String {
+    let mut rows = vec![["ID", "NAME", "MAY", "UNTIL", "STATE", "USED"].map(String::from).to_vec()];
+    rows.extend(entries(found, "keys").map(|key| {
+        let used = key["used"].as_u64().zip(key["bytes"].as_u64()).map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
+        let until = key["until"].as_str().map_or_else(|| "-".to_owned(), printable);
+        vec![text_of(key, "id"), text_of(key, "name"), permissions(key), until, text_of(key, "state"), used.unwrap_or_default()]
+    }));
+    table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rights_without_a_bucket_apply_to_the_named_buckets_only() {
+        let words = |text: &str| Vec::from_iter(text.split_whitespace().map(String::from));
+        for (may, buckets, expected) in [
+            ("", "", "read,write,delete"),
+            ("", "app logs/a/", "read,write,delete:app read,write,delete:logs/a/"),
+            ("read create delete:app/locks/", "app", "read,create:app delete:app/locks/"),
+            ("read:app", "", "read:app"),
+            ("read:logs", "app", "read,write,delete:app read:logs"),
+            ("metrics read:app", "", "metrics read:app"),
+        ] {
+            assert_eq!(scope(words(may), &words(buckets)), words(expected), "--may {may} --bucket {buckets}");
+        }
+    }
+}

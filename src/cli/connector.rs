@@ -1,0 +1,77 @@
+//! Opens the connections that carry an access key, and closes those that could leak it.
+//!
+//! Both checks apply to each new connection before its first request, so it does not matter if a host name resolves to
+//! another address, or another process takes over the port, while a command runs.
+
+use std::cell::OnceCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_service::{Service, fn_service};
+use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection};
+use awc::http::Uri;
+use gossip_cdn_protocol::NodeId;
+use gossip_cdn_server::stream::Stream;
+use gossip_cdn_server::tls::{self, OwnKey};
+use gossip_cdn_server::transport::is_private;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+
+/// The fingerprint of the TLS key that a node must prove. If it is empty, the first connection sets it.
+pub(crate) type Pin = Rc<OnceCell<NodeId>>;
+
+/// Why a connection was closed before the key was sent.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unsafe {
+    #[error("the address is public, and plain HTTP would let others read the secret; use https://, or a tunnel such as ssh -L")]
+    Plain,
+    #[error("the server is not the node that wrote this admin key; use the admin-key file in that server's own data folder")]
+    AnotherNode,
+    #[error(
+        "the server did not prove that it is the node that wrote this admin key ({0}); an admin key does not work through an \
+         HTTP proxy, so connect to the node directly, or use another key"
+    )]
+    Unproven(io::Error),
+}
+
+impl From<Unsafe> for ConnectError {
+    fn from(why: Unsafe) -> Self {
+        Self::Io(io::Error::other(why))
+    }
+}
+
+/// Connects without encryption, but only to this machine or to a private network.
+pub(crate) fn private() -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone {
+    let tcp = connect::Connector::default().service();
+    fn_service(move |to: ConnectInfo<Uri>| {
+        let connecting = tcp.call(to);
+        async move {
+            let (tcp, url) = connecting.await?.into_parts();
+            let (ours, theirs) = (tcp.local_addr().map_err(ConnectError::Io)?.ip(), tcp.peer_addr().map_err(ConnectError::Io)?.ip());
+            let is_safe = ours == theirs || theirs.to_canonical().is_loopback() || is_private(theirs);
+            if is_safe { Ok(Connection::new(url, Stream::Plain(tcp))) } else { Err(ConnectError::from(Unsafe::Plain)) }
+        }
+    })
+}
+
+/// Connects with the TLS that nodes use among themselves, and only to the pinned node. That TLS requires a key of the
+/// client too, so `seed` becomes one. It grants nothing.
+pub(crate) fn pinned(
+    pin: Pin,
+    seed: [u8; 32],
+) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone {
+    let (tcp, secure) = (connect::Connector::default().service(), TlsConnector::from(Arc::new(OwnKey::new(move || seed).client())));
+    fn_service(move |to: ConnectInfo<Uri>| {
+        let (connecting, secure, pin) = (tcp.call(to), secure.clone(), Rc::clone(&pin));
+        async move {
+            let (tcp, url) = connecting.await?.into_parts();
+            // Otherwise the first request waits for the acknowledgement of the handshake's last message.
+            tcp.set_nodelay(true).map_err(ConnectError::Io)?;
+            let unchecked = ServerName::from(tcp.peer_addr().map_err(ConnectError::Io)?.ip());
+            let stream = Stream::Tls(Box::new(secure.connect(unchecked, tcp).await.map_err(Unsafe::Unproven)?.into()));
+            let is_expected = tls::peer(&stream).is_some_and(|found| *pin.get_or_init(|| found) == found);
+            if is_expected { Ok(Connection::new(url, stream)) } else { Err(ConnectError::from(Unsafe::AnotherNode)) }
+        }
+    })
+}

@@ -1,0 +1,171 @@
+//! Chooses the node that a command connects to, and the access key that it sends.
+//!
+//! The first of these keys is used:
+//!
+//! 1. `GOSSIP_CDN_KEY`;
+//! 2. the key that `login` saved for the node;
+//! 3. an issued key in the AWS variables, unless the command manages the node ([`Purpose`]);
+//! 4. the admin key, if the node runs on this machine and this user can read the file;
+//! 5. the root key in `GOSSIP_CDN_ROOT_KEY` and `GOSSIP_CDN_ROOT_SECRET`, or else any key in the AWS variables.
+//!
+//! The variables of 3 and 5 are often set for other programs. So they are sent only to a node that has said that it is
+//! locked, and never if they hold a key of AWS itself.
+
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use awc::http::header;
+use clap::Args;
+use gossip_cdn_protocol::model::grant::{KeyId, Secret};
+use gossip_cdn_server::admin_key::AdminKey;
+use serde_json::Value;
+
+use super::address::{BlobName, NodeUrl};
+use super::client::Client;
+use super::connector::Pin;
+use super::error::CommandError;
+use super::login::Logins;
+use super::screen::printable;
+
+/// The node of a user who has neither named one nor logged in.
+const DEFAULT_NODE: &str = "http://127.0.0.1:7701";
+/// How the ids of AWS's own keys begin.
+const AWS_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
+/// How long a node may take to answer a request that only serves to choose the key.
+const PROBE: Duration = Duration::from_secs(10);
+
+/// The node to connect to.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Connection")]
+pub(crate) struct Connection {
+    /// Base URL of the node to connect to. If the node is locked, set GOSSIP_CDN_KEY=ID:SECRET or use `gossip-cdn login`
+    /// [default: the node of the last login, or http://127.0.0.1:7701]
+    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE")]
+    #[expect(rustdoc::bare_urls, reason = "the text is shown by --help")]
+    node: Option<NodeUrl>,
+}
+
+/// An access key of any kind.
+#[derive(Debug, Clone)]
+pub(crate) struct Key {
+    pub(crate) id: String,
+    pub(crate) secret: Secret,
+    /// Where the key was found, for error messages.
+    pub(crate) source: String,
+}
+
+/// What a command does. A user who exports an issued key to try it out expects its limits to apply to data, but must
+/// still be able to issue the next key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Data,
+    Management,
+}
+
+impl Key {
+    /// Parses `ID:SECRET`.
+    pub(crate) fn parse(text: &str, source: &str) -> Option<Self> {
+        let (id, secret) = text.trim().split_once(':')?;
+        let is_valid = |part: &str| !part.is_empty() && !part.contains(char::is_control);
+        (is_valid(id) && is_valid(secret)).then(|| Self { id: id.to_owned(), secret: Secret::new(secret), source: source.to_owned() })
+    }
+
+    /// The key as `ID:SECRET`.
+    pub(crate) fn reveal(&self) -> String {
+        format!("{}:{}", self.id, self.secret.reveal())
+    }
+
+    fn in_variables(id: &str, secret: &str) -> Option<Self> {
+        let key = Self::parse(&format!("{}:{}", variable(id)?, variable(secret)?), id)?;
+        (!AWS_PREFIXES.iter().any(|prefix| key.id.starts_with(prefix))).then_some(key)
+    }
+}
+
+impl Connection {
+    /// A client for a command that reads or writes data.
+    pub(crate) async fn client(self) -> Result<Client, CommandError> {
+        let (client, logins) = self.without_key()?;
+        with_key(client, &logins, Purpose::Data).await
+    }
+
+    /// A client for a command that inspects or manages the node.
+    pub(crate) async fn admin(self) -> Result<Client, CommandError> {
+        let (client, logins) = self.without_key()?;
+        with_key(client, &logins, Purpose::Management).await
+    }
+
+    /// A client for a command that reads blobs, at the nodes in `from` or else at those in their links. If all of these
+    /// are other nodes, no key is needed, and the node of this connection is not contacted.
+    pub(crate) async fn reader(self, blobs: &[BlobName], from: &[NodeUrl]) -> Result<Client, CommandError> {
+        let (client, logins) = self.without_key()?;
+        let is_here = |blob: &BlobName| blob.node().map_or(from.is_empty(), |node| *node == client.node);
+        let is_needed = from.contains(&client.node) || blobs.iter().any(is_here);
+        if is_needed { with_key(client, &logins, Purpose::Data).await } else { Ok(client) }
+    }
+
+    fn without_key(self) -> Result<(Client, Logins), CommandError> {
+        let logins = Logins::load()?;
+        let node = self.node.map_or_else(|| logins.default.as_deref().unwrap_or(DEFAULT_NODE).parse(), Ok);
+        Ok((Client::new(node.map_err(CommandError::Usage)?), logins))
+    }
+}
+
+/// The value of an environment variable, unless it is empty.
+#[expect(clippy::disallowed_methods, reason = "clap reads a variable only for a flag, and no flag may carry a secret")]
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Whether the server says that it is a locked node. If it does not answer, the command's own request reports that.
+pub(crate) async fn asks_for_key(client: &Client) -> bool {
+    let Ok(Ok(response)) = tokio::time::timeout(PROBE, client.read("/-/whoami").send()).await else { return false };
+    let is_of_node = response.headers().get_all(header::WWW_AUTHENTICATE).any(|value| value.as_bytes().ends_with(b"realm=\"gossip-cdn\""));
+    // The connection is reused only if the body was read.
+    drop(super::client::collect(response).await);
+    is_of_node
+}
+
+async fn with_key(mut client: Client, logins: &Logins, purpose: Purpose) -> Result<Client, CommandError> {
+    if let Some(text) = variable("GOSSIP_CDN_KEY") {
+        let malformed = || CommandError::Usage("GOSSIP_CDN_KEY must have the form ID:SECRET".into());
+        return client.with_key(Key::parse(&text, "GOSSIP_CDN_KEY").ok_or_else(malformed)?);
+    }
+    if let Some(key) = logins.key_for(&client.node) {
+        return client.with_key(key);
+    }
+    let aws = Key::in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
+    let issued = aws.clone().filter(|key| purpose == Purpose::Data && key.id.parse::<KeyId>().is_ok());
+    let fallback = Key::in_variables("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET").or(aws);
+    let is_local = client.node.is_on_this_machine();
+    if !(is_local || fallback.is_some()) || !asks_for_key(&client).await {
+        return Ok(client);
+    }
+    if is_local && issued.is_none() {
+        match with_admin_key(&client).await {
+            Ok(admin) => return Ok(admin),
+            Err(why) => client.admin_key_problem = why,
+        }
+    }
+    match issued.or(fallback) {
+        Some(key) => client.with_key(key),
+        None => Ok(client),
+    }
+}
+
+/// Asks the node where its admin key is, and reads it. Any server can name any file, so the key is used only if it
+/// belongs to the TLS key that the server has proved. The error explains why a file that was named is not used.
+async fn with_admin_key(client: &Client) -> Result<Client, Option<String>> {
+    let pin = Pin::default();
+    let mut pinned = client.clone().pinned(Rc::clone(&pin)).map_err(|error| error.to_string())?;
+    pinned.time_limit = PROBE;
+    let located: Value = pinned.json("/-/admin-key").await.or(Err(None))?;
+    let file = located["file"].as_str().ok_or(None)?;
+    let source = printable(file);
+    let key = AdminKey::read(Path::new(file)).ok_or_else(|| format!("this user cannot read the admin key in {source}"))?;
+    if pin.get() != Some(&key.node) {
+        return Err(Some(format!("the admin key in {source} was not sent, because the server is not the node that wrote it")));
+    }
+    pinned.time_limit = client.time_limit;
+    Ok(pinned.sending(Key { id: key.id, secret: key.secret, source }))
+}

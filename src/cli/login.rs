@@ -1,0 +1,156 @@
+//! The `login` and `logout` commands, and the file in which they save access keys.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use console::Term;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Outcome;
+use super::access_keys::permissions;
+use super::address::NodeUrl;
+use super::client::Client;
+use super::credentials::{Key, asks_for_key, variable};
+use super::error::{CommandError, Tally};
+use super::screen::{Screen, printable};
+
+/// Arguments of `login`.
+#[derive(Debug, Args)]
+pub struct LoginArgs {
+    /// Base URL of the node
+    #[arg(value_name = "URL")]
+    node: NodeUrl,
+}
+
+/// Arguments of `logout`.
+#[derive(Debug, Args)]
+pub struct LogoutArgs {
+    /// Base URL of the node [default: the node of the last login]
+    #[arg(value_name = "URL")]
+    node: Option<NodeUrl>,
+}
+
+/// What `login` has saved.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Logins {
+    /// The URL of the last login.
+    pub(crate) default: Option<String>,
+    /// `ID:SECRET` for each node URL.
+    keys: BTreeMap<String, String>,
+}
+
+impl Logins {
+    pub(crate) fn load() -> Result<Self, CommandError> {
+        let Some(file) = file() else { return Ok(Self::default()) };
+        match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            // Service accounts often have no home folder, or inherit that of another user.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied) => {
+                Ok(Self::default())
+            }
+            read => read.map_err(|error| CommandError::of_file("read", &file, &error)),
+        }
+    }
+
+    pub(crate) fn key_for(&self, node: &NodeUrl) -> Option<Key> {
+        Key::parse(self.keys.get(&node.to_string())?, "`gossip-cdn login`")
+    }
+
+    fn save(&self) -> Result<PathBuf, CommandError> {
+        let file = file().ok_or_else(|| CommandError::Failed("cannot save the login: set HOME or XDG_CONFIG_HOME".into()))?;
+        self.write(&file).map_err(|error| CommandError::of_file("write", &file, &error))?;
+        Ok(file)
+    }
+
+    /// Replaces the file atomically with one that only this user can read.
+    fn write(&self, file: &Path) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(file))?;
+        let temporary = file.with_extension(std::process::id().to_string());
+        let mut output = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let written = writeln!(output, "{}", serde_json::to_string_pretty(self)?).and_then(|()| output.sync_all());
+        written.and_then(|()| fs::rename(&temporary, file)).inspect_err(|_| drop(fs::remove_file(&temporary)))
+    }
+}
+
+/// The file's place according to the XDG Base Directory Specification.
+fn file() -> Option<PathBuf> {
+    let configured = variable("XDG_CONFIG_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
+    Some(configured.or_else(|| Some(Path::new(&variable("HOME")?).join(".config")))?.join("gossip-cdn/credentials.json"))
+}
+
+pub(crate) async fn login(screen: &Screen, LoginArgs { node }: LoginArgs) -> Outcome {
+    let (mut logins, mut client) = (Logins::load()?, Client::new(node.clone()));
+    let key = if asks_for_key(&client).await { Some(read_key()?) } else { None };
+    if let Some(key) = &key {
+        client = client.with_key(key.clone())?;
+    }
+    let caller: Value = client.json("/-/whoami").await?;
+    logins.default = Some(node.to_string());
+    logins.keys.remove(&node.to_string());
+    logins.keys.extend(key.iter().map(|key| (node.to_string(), key.reveal())));
+    let file = logins.save()?;
+    screen.note(&match key {
+        Some(key) => format!("saved the key {} ({}) in {}", printable(&key.id), permissions(&caller), file.display()),
+        None => "this node is open, so it needs no key".to_owned(),
+    });
+    screen.note(&format!("commands now connect to {node}, unless --node or GOSSIP_CDN_NODE names another node"));
+    Ok(Tally::default())
+}
+
+pub(crate) fn logout(screen: &Screen, LogoutArgs { node }: LogoutArgs) -> Outcome {
+    let mut logins = Logins::load()?;
+    let Some(node) = node.map(|node| node.to_string()).or_else(|| logins.default.clone()) else {
+        let saved = String::from_iter(logins.keys.keys().map(|node| format!("; to remove a saved key, run `gossip-cdn logout {node}`")));
+        return Err(CommandError::NotFound(format!("there is no current login{saved}")));
+    };
+    let was_default = logins.default.take_if(|default| *default == node).is_some();
+    if logins.keys.remove(&node).is_none() && !was_default {
+        return Err(CommandError::NotFound(format!("there is no login for {node}")));
+    }
+    logins.save()?;
+    screen.note(&format!("removed the login for {node} from this machine; this does not revoke a key"));
+    Ok(Tally::default())
+}
+
+/// Reads a key from the terminal, or else from standard input. The id is not echoed either, because users paste
+/// `ID:SECRET` there.
+fn read_key() -> Result<Key, CommandError> {
+    let ask = |prompt: &str| {
+        let terminal = Term::stderr();
+        terminal.write_str(prompt).and_then(|()| terminal.read_secure_line())
+    };
+    let text = match io::stdin().is_terminal() {
+        true => ask("Key id (not shown): ").and_then(|id| Ok(if id.contains(':') { id } else { format!("{id}\n{}", ask("Secret: ")?) })),
+        false => io::read_to_string(io::stdin()),
+    };
+    let text = text.map_err(|error| CommandError::Failed(format!("cannot read the key: {error}")))?;
+    let expected = "expected a key as ID:SECRET, as an id and a secret on two lines, or as the output of `gossip-cdn key create`";
+    key_in(&text).ok_or_else(|| CommandError::Usage(expected.into()))
+}
+
+fn key_in(text: &str) -> Option<Key> {
+    let lines = text.trim().lines().map(str::trim);
+    let values = lines.map(|line| line.trim_start_matches("AWS_ACCESS_KEY_ID=").trim_start_matches("AWS_SECRET_ACCESS_KEY="));
+    let values: Vec<_> = values.collect();
+    Key::parse(&values.join(":"), "standard input").filter(|_| values.len() <= 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_read_in_three_forms() {
+        for text in ["id:se:cret\n", "id\r\nse:cret\r\n", "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=se:cret\n"] {
+            assert_eq!(key_in(text).map(|key| key.reveal()).as_deref(), Some("id:se:cret"), "{text}");
+        }
+        for text in ["", "id", "id:", ":secret", "id\nsecret\nmore"] {
+            assert!(key_in(text).is_none(), "{text}");
+        }
+    }
+}

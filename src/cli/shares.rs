@@ -1,0 +1,125 @@
+//! The commands that create and revoke shared links: `share` and `unshare`.
+
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use awc::http::{Method, Uri};
+use clap::Args;
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::model::grant::link::LinkToken;
+use gossip_cdn_schema::keys;
+use gossip_cdn_schema::time::Span;
+use percent_encoding::percent_decode_str;
+
+use super::address::{BlobRef, share_token, split_link};
+use super::bucket::KeyRef;
+use super::client::with_query;
+use super::error::Tally;
+use super::screen::{Screen, text_of};
+use super::{Connection, Outcome};
+
+/// Arguments of `share`.
+#[derive(Debug, Args)]
+pub struct ShareArgs {
+    /// Id or link of a blob, or the link or path of a file or folder in a bucket; a folder ends in /
+    #[arg(value_name = "ID|LINK|BUCKET/KEY")]
+    target: Target,
+    /// How long the link is valid, such as 90m, 24h or 30d
+    #[arg(long = "for", value_name = "TIME", default_value = "7d")]
+    span: Span,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `unshare`.
+#[derive(Debug, Args)]
+pub struct UnshareArgs {
+    /// The shared link
+    #[arg(value_name = "LINK", value_parser = token)]
+    token: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// What to share. The host in a link is ignored, because only the command's own node can sign the new link.
+#[derive(Debug, Clone)]
+enum Target {
+    Blob(BlobId),
+    InBucket(KeyRef),
+}
+
+impl FromStr for Target {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.contains('/') && !text.contains("://") {
+            return text.parse().map(Self::InBucket);
+        }
+        match keys::split(split_link(text).1.split('?').next().unwrap_or_default()) {
+            Some((None, bucket, key)) => format!("{bucket}/{}", percent_decode_str(key).decode_utf8_lossy()).parse().map(Self::InBucket),
+            Some((Some(_), ..)) => Err("this link names an owner; for a file in one of your own buckets, use BUCKET/KEY".into()),
+            None => text.parse().map(|blob: BlobRef| Self::Blob(blob.id)),
+        }
+    }
+}
+
+fn token(link: &str) -> Result<String, &'static str> {
+    let token = share_token(split_link(link).1).filter(|token| token.parse::<LinkToken>().is_ok());
+    token.map(str::to_owned).ok_or("expected a complete shared link, including its ?share= parameter")
+}
+
+pub(crate) async fn share(screen: &Screen, ShareArgs { target, span, connection }: ShareArgs) -> Outcome {
+    let mut query = match target {
+        Target::Blob(blob) => vec![("blob", Some(blob.to_string()))],
+        Target::InBucket(KeyRef { bucket, key }) => vec![("bucket", Some(bucket)), ("key", Some(key))],
+    };
+    query.push(("seconds", Some(span.0.as_secs().to_string())));
+    let answer = connection.client().await?.change(Method::POST, &with_query("/shares", &query)).await?;
+    let link = for_others(text_of(&answer, "url"), &text_of(&answer, "node"));
+    screen.line(&link)?;
+    screen.note(&format!("The link opens without a key until {}. To revoke it: gossip-cdn unshare LINK", text_of(&answer, "until")));
+    if is_local(&link) {
+        screen.note("The link has a loopback address, so it works only on this machine. Start the node with --public-url to change that.");
+    }
+    if answer["private"] == false {
+        screen.note("What you shared is public anyway: anyone can open the link without its query string, even after it expires.");
+    }
+    Ok(Tally::default())
+}
+
+pub(crate) async fn unshare(screen: &Screen, UnshareArgs { token, connection }: UnshareArgs) -> Outcome {
+    let client = connection.admin().await?;
+    client.success(client.write(Method::DELETE, &format!("/shares/{token}")).send()).await?;
+    screen.note("The link is revoked. Other links to the same file or folder still work.");
+    Ok(Tally::default())
+}
+
+/// Moves a link that works only on this machine to the node's advertised address, if other machines can use that.
+fn for_others(link: String, advertised: &str) -> String {
+    if is_local(&link) && !is_local(advertised) { format!("{advertised}{}", split_link(&link).1) } else { link }
+}
+
+/// Whether the host of a URL means nothing to other machines.
+fn is_local(url: &str) -> bool {
+    let url: Uri = url.parse().unwrap_or_default();
+    let host = url.host().unwrap_or("localhost").trim_matches(['[', ']']);
+    host.rsplit('.').next() == Some("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loopback_link_moves_to_the_advertised_address_if_that_is_better() {
+        for (origin, advertised, expected) in [
+            ("http://127.0.0.1:7701", "http://10.0.0.2:7701", "http://10.0.0.2:7701"),
+            ("http://[::1]:7701", "https://cdn.example", "https://cdn.example"),
+            ("http://localhost:7701", "http://10.0.0.2:7701", "http://10.0.0.2:7701"),
+            ("http://localhost:7701", "http://0.0.0.0:7701", "http://localhost:7701"),
+            ("https://cdn.example", "http://10.0.0.2:7701", "https://cdn.example"),
+        ] {
+            assert_eq!(for_others(format!("{origin}/app/a?share=x"), advertised), format!("{expected}/app/a?share=x"));
+        }
+    }
+}

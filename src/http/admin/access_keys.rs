@@ -1,0 +1,87 @@
+//! The routes that issue, list and revoke access keys, and that tell a client which key it is using.
+
+use actix_web::web::{Data, Json, Path};
+use actix_web::{HttpResponse, delete, get, post};
+use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
+use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
+use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerResponse};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::{KeyRequest, Principal};
+
+use crate::auth::may::{AnyKey, MayAdmin};
+use crate::errors::HttpError;
+
+const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
+
+/// Issues an access key that is valid on every node of this node's owner.
+#[utoipa::path(tag = "access", request_body = AccessKeyRequest, responses(
+    (status = 201, description = "The new key, with its secret", body = AccessKeyResponse),
+    (status = 400, description = "A permission, the validity period or the name is not valid", content_type = "application/problem+json"),
+    (status = 409, description = "The node is open, or there are too many keys", content_type = "application/problem+json")))]
+#[post("/-/keys")]
+pub(crate) async fn issue(_may: MayAdmin, wish: Json<AccessKeyRequest>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let AccessKeyRequest { name, may, seconds, bytes } = wish.into_inner();
+    let key = service.issue_key(KeyRequest { name, scope: KeyScope::parse(may)?, seconds, bytes }).await?;
+    let answer = AccessKeyResponse { secret: Some(key.secret.reveal().to_owned()), ..describe(&key, 0, Ok(())) };
+    Ok(HttpResponse::Created().insert_header(NO_STORE).json(answer))
+}
+
+/// Lists the issued access keys, without their secrets.
+#[utoipa::path(tag = "access", responses((status = 200, description = "The keys that have not been revoked", body = AccessKeysResponse),
+    (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
+#[get("/-/keys")]
+pub(crate) async fn list_access_keys(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    service.require_locked()?;
+    let issued = service.driver.access_keys().await?;
+    let mut keys: Vec<_> = issued.iter().map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity)).collect();
+    keys.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AccessKeysResponse { keys }))
+}
+
+/// Permanently revokes an access key, and all shared links that it has created.
+#[utoipa::path(tag = "access", params(("id" = String, Path, description = "The key's id")), responses(
+    (status = 204, description = "The revocation is saved on this node and is replicating to the others"),
+    (status = 404, description = "This node does not know any key with that id", content_type = "application/problem+json"),
+    (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
+#[delete("/-/keys/{id}")]
+pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    service.revoke_key(id.parse()?).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Describes the key with which this request was sent.
+#[utoipa::path(tag = "access", responses((status = 200, description = "The key's id and permissions", body = CallerResponse)))]
+#[get("/-/whoami")]
+pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) -> HttpResponse {
+    let (kind, id) = match &principal {
+        Principal::Admin => ("admin", service.settings.admin_key.as_ref().map(|key| key.id.clone())),
+        Principal::Root => ("root", service.settings.root_key.as_ref().map(|key| key.id.clone())),
+        Principal::Issued(key) => ("issued", Some(key.id.to_string())),
+        Principal::Everybody | Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_) => ("open", None),
+    };
+    let may = principal.issued_key().map_or_else(|| vec![Right::Admin.name().to_owned()], permissions);
+    HttpResponse::Ok().insert_header(NO_STORE).json(CallerResponse { kind, id, may })
+}
+
+fn permissions(key: &IssuedKey) -> Vec<String> {
+    key.scope.permissions().iter().map(ToString::to_string).collect()
+}
+
+fn describe(key: &IssuedKey, used: u64, validity: Result<(), Invalid>) -> AccessKeyResponse {
+    AccessKeyResponse {
+        id: key.id.to_string(),
+        secret: None,
+        name: key.name.clone(),
+        may: permissions(key),
+        until: (key.until != NEVER).then(|| rfc3339(key.until)),
+        bytes: key.bytes,
+        used: key.bytes.map(|_| used),
+        issuer: key.issuer.to_string(),
+        state: match validity {
+            Ok(()) => "valid",
+            Err(Invalid::Expired(_)) => "expired",
+            Err(_) => "exposed",
+        },
+    }
+}

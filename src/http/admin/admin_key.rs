@@ -1,0 +1,23 @@
+//! Tells the command line on the node's machine where to find the admin key.
+//!
+//! The route answers only in the TLS of nodes, which an HTTP proxy on this machine cannot pass on for its clients.
+
+use actix_web::web::Data;
+use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_runtime::gossip;
+use gossip_cdn_schema::access::AdminKeyResponse;
+use gossip_cdn_server::transport::Transport;
+use gossip_cdn_service::{Error, Service};
+
+use crate::auth::may::Anybody;
+use crate::errors::HttpError;
+
+/// Returns the path of the file that holds the admin key. The key itself is never returned.
+#[utoipa::path(tag = "access", responses((status = 200, description = "The path of the file", body = AdminKeyResponse),
+    (status = 404, description = "The node is open, or the client is on another machine or does not use the TLS of nodes", content_type = "application/problem+json")))]
+#[get("/-/admin-key")]
+pub(crate) async fn locate(_may: Anybody, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let is_direct = Transport::of(&request).looks_local && gossip::caller_of(&request).is_some();
+    let key = service.settings.admin_key.as_ref().filter(|_| is_direct).ok_or(Error::UnknownPath)?;
+    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(AdminKeyResponse { file: key.file.display().to_string() }))
+}

@@ -1,0 +1,155 @@
+//! Shared links: URLs that open one blob or folder without a key until they expire, like the presigned URLs of S3.
+//!
+//! 1. A link carries a token that a node has signed. No node stores the token. All nodes of the same owner can verify
+//!    it, so a new link works on all of them immediately.
+//! 2. The signature covers the GUID of the shared blob or folder, which the rest of the URL determines.
+//! 3. The token names the key that created the link. The link stops working when that key does.
+//! 4. Each link also has an id, by which it can be revoked on its own.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use uuid::Uuid;
+
+use super::{Invalid, KeyId};
+use crate::model::ids::{BlobId, NodeId};
+use crate::model::signing::{SecretKey, Signature};
+use crate::model::time::WallTime;
+
+/// The query parameter that carries the token.
+pub const PARAMETER: &str = "share";
+/// The bit that is set in the id of a link, and clear in the id of a key.
+pub const LINK_BIT: u64 = 1 << 63;
+
+/// The key that created a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creator {
+    /// The admin key of the node that signed the link.
+    AdminKey,
+    /// The root key that has this fingerprint.
+    RootKey(u64),
+    /// An issued key.
+    Issued(KeyId),
+}
+
+/// The signed contents of a link's token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LinkClaims {
+    /// When the link expires.
+    pub until: WallTime,
+    /// The key that created the link.
+    pub creator: Creator,
+    /// The node that signed the link.
+    pub signer: NodeId,
+    /// If the link opens a folder: the length of the folder's key prefix, in bytes.
+    pub folder: Option<u16>,
+    /// A random number, so that two links to the same blob can be revoked separately.
+    pub nonce: u32,
+}
+
+/// The token of a shared link. Its text is a secret, so it has no `Debug`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct LinkToken {
+    /// What the token claims.
+    pub claims: LinkClaims,
+    /// The signer's signature of [`LinkClaims::signed_bytes`].
+    pub signature: Signature,
+}
+
+impl LinkClaims {
+    /// Signs a link to `target`: the GUID of a blob, or of a folder's bucket and prefix. `key` is the signer's.
+    pub fn sign(self, target: BlobId, key: &SecretKey) -> LinkToken {
+        LinkToken { claims: self, signature: key.sign(&self.signed_bytes(target)) }
+    }
+
+    /// The bytes that the signature covers.
+    pub fn signed_bytes(&self, target: BlobId) -> Vec<u8> {
+        [&b"gossip-cdn share 2"[..], target.0.as_bytes(), &self.encode()].concat()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let (kind, creator) = match self.creator {
+            Creator::AdminKey => (0, 0),
+            Creator::RootKey(fingerprint) => (1, fingerprint),
+            Creator::Issued(id) => (2, id.0),
+        };
+        let (nonce, folder) = (self.nonce.to_be_bytes(), self.folder.unwrap_or(u16::MAX).to_be_bytes());
+        [&nonce[..], &self.until.0.to_be_bytes(), &[kind], &creator.to_be_bytes(), self.signer.0.as_bytes(), &folder].concat()
+    }
+}
+
+impl LinkToken {
+    /// The id by which the link is revoked. It is a hash of the token, so nobody can choose it.
+    pub fn id(&self) -> KeyId {
+        let hash = blake3::hash(&self.encode());
+        KeyId(u64::from_be_bytes(std::array::from_fn(|n| hash.as_bytes()[n])) | LINK_BIT)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        [&self.claims.encode()[..], &self.signature.0].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (nonce, rest) = bytes.split_first_chunk()?;
+        let (until, rest) = rest.split_first_chunk()?;
+        let (kind, rest) = rest.split_first()?;
+        let (creator, rest) = rest.split_first_chunk()?;
+        let (signer, rest) = rest.split_first_chunk()?;
+        let (folder, signature) = rest.split_first_chunk()?;
+        let claims = LinkClaims {
+            until: WallTime(u64::from_be_bytes(*until)),
+            creator: match (kind, u64::from_be_bytes(*creator)) {
+                (0, 0) => Creator::AdminKey,
+                (1, fingerprint) => Creator::RootKey(fingerprint),
+                (2, id) => Creator::Issued(KeyId(id)),
+                _ => return None,
+            },
+            signer: NodeId(Uuid::from_bytes(*signer)),
+            folder: Some(u16::from_be_bytes(*folder)).filter(|length| *length != u16::MAX),
+            nonce: u32::from_be_bytes(*nonce),
+        };
+        Some(Self { claims, signature: Signature(signature.try_into().ok()?) })
+    }
+}
+
+/// Parses a token, without checking its signature.
+impl FromStr for LinkToken {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| Self::decode(&bytes)).ok_or(Invalid::Unknown)
+    }
+}
+
+impl fmt::Display for LinkToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&URL_SAFE_NO_PAD.encode(self.encode()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_opens_only_its_target_and_no_letter_of_it_can_be_changed() {
+        let (key, target) = (SecretKey::from([1; 32]), BlobId(Uuid::max()));
+        let verified = |text: &str, target| {
+            let token = text.parse::<LinkToken>().ok()?;
+            key.public().has_signed(&token.claims.signed_bytes(target), token.signature).then_some(token.claims)
+        };
+        for creator in [Creator::AdminKey, Creator::Issued(KeyId(7))] {
+            let claims = LinkClaims { until: WallTime(2), creator, signer: NodeId(Uuid::max()), folder: Some(3), nonce: 4 };
+            let text = claims.sign(target, &key).to_string();
+            assert_eq!((verified(&text, target), verified(&text, BlobId(Uuid::nil()))), (Some(claims), None));
+            for at in 0..text.len() {
+                let mut other = text.clone().into_bytes();
+                other[at] = if other[at] == b'A' { b'B' } else { b'A' };
+                assert_eq!(verified(str::from_utf8(&other).unwrap(), target), None, "{at}");
+                assert_eq!(verified(text.split_at(at).0, target), None, "{at}");
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Request and response types for access keys and shared links.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The access key to issue.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AccessKeyRequest {
+    /// A name that says what the key is for.
+    #[serde(default)]
+    pub name: String,
+    /// The key's permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. RIGHTS is a comma-separated
+    /// list of read, write, create, delete, metrics and admin.
+    pub may: Vec<String>,
+    /// For how many seconds the key is valid. By default, it is valid until it is revoked.
+    pub seconds: Option<u64>,
+    /// How many bytes the key may upload in total. By default, there is no limit.
+    pub bytes: Option<u64>,
+}
+
+/// An issued access key.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct AccessKeyResponse {
+    /// The key's id, which S3 clients call the access key id.
+    pub id: String,
+    /// The key's secret. Only the response that issues the key contains it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    /// The key's name, which may be empty.
+    pub name: String,
+    /// The key's permissions.
+    pub may: Vec<String>,
+    /// When the key expires, or null if it does not.
+    pub until: Option<String>,
+    /// How many bytes the key may upload in total, or null if there is no limit.
+    pub bytes: Option<u64>,
+    /// How many bytes the key has uploaded, or null if there is no limit.
+    pub used: Option<u64>,
+    /// The id of the node that issued the key.
+    pub issuer: String,
+    /// `valid`, `expired`, or `exposed` if a node that knew the secret was expelled.
+    pub state: &'static str,
+}
+
+/// The issued access keys that have not been revoked.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct AccessKeysResponse {
+    /// The keys, sorted by name.
+    pub keys: Vec<AccessKeyResponse>,
+}
+
+/// The key with which the request was sent.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct CallerResponse {
+    /// `admin`, `root` or `issued`; or `open` if the node needs no key.
+    pub kind: &'static str,
+    /// The key's id, or null on an open node.
+    pub id: Option<String>,
+    /// The key's permissions.
+    pub may: Vec<String>,
+}
+
+/// A shared link.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ShareResponse {
+    /// The link, under the node's public URL if it has one, or else under the address that the client used. Its path
+    /// and query work on every node of the same owner.
+    pub url: String,
+    /// The base URL under which other nodes reach this node. Use it if `url` has an address that is only local.
+    pub node: String,
+    /// When the link expires.
+    pub until: String,
+    /// False if the target is public, so that its address works without the link's token and does not expire.
+    pub private: bool,
+}
+
+/// The location of the admin key.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct AdminKeyResponse {
+    /// The absolute path of the file that holds the key.
+    pub file: String,
+}

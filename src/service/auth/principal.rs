@@ -1,0 +1,109 @@
+//! Principals: who sent a request, and which rights their credential gives them.
+
+use std::sync::Arc;
+
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::model::grant::IssuedKey;
+use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
+
+use super::{Denial, Exposure, Resource};
+
+/// The sender of a request, as far as its credential proves it.
+#[derive(Debug, Clone, Default)]
+pub enum Principal {
+    /// A client of a locked node that sent no credential.
+    #[default]
+    Anonymous,
+    /// Any client of an open node.
+    Everybody,
+    /// The admin key in the node's data folder.
+    Admin,
+    /// The root key in the node's configuration.
+    Root,
+    /// A key from the ledger.
+    Issued(Arc<IssuedKey>),
+    /// A shared link.
+    Link(Shared),
+    /// A credential that is not valid. Its sender may do what an anonymous client may.
+    Rejected(Denial),
+}
+
+/// What a shared link opens. An object or folder always belongs to this node's owner.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Shared {
+    /// A blob or an object.
+    Blob(BlobId),
+    /// All objects of a bucket under a prefix that is empty or ends in a slash.
+    Folder {
+        /// The name of the bucket.
+        bucket: String,
+        /// The prefix.
+        prefix: String,
+    },
+}
+
+impl Principal {
+    /// The key, if the client sent an issued one.
+    pub fn issued_key(&self) -> Option<&IssuedKey> {
+        if let Self::Issued(key) = self { Some(key) } else { None }
+    }
+
+    /// Checks that the client has a valid key of any scope, or needs none.
+    pub fn require_key(&self) -> Result<(), Denial> {
+        match self {
+            Self::Everybody | Self::Admin | Self::Root | Self::Issued(_) => Ok(()),
+            Self::Anonymous | Self::Link(_) | Self::Rejected(_) => Err(self.refusal(Right::Read)),
+        }
+    }
+
+    /// Checks the credential alone, without regard to what is public or who owns a bucket.
+    pub(crate) fn check(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, Denial> {
+        match (self, resource) {
+            (Self::Everybody, Resource::Bucket(_) | Resource::PartOf(_) | Resource::Object(..) | Resource::Listing(..)) => {
+                Ok(Exposure::Unguarded)
+            }
+            (Self::Everybody, _) => Ok(Exposure::Public),
+            (Self::Root | Self::Issued(_), Resource::OwnerKey) => Err(Denial::NeedsAdminKey),
+            (Self::Issued(_), Resource::Membership) => Err(Denial::NeedsRootKey),
+            (Self::Admin | Self::Root, _) => Ok(Exposure::Private),
+            (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
+            (Self::Link(shared), _) if right == Right::Read && shared.opens(resource) => Ok(Exposure::Shared),
+            _ => Err(self.refusal(right)),
+        }
+    }
+
+    /// Why the client is refused. The reason does not depend on the resource, so it reveals nothing about it.
+    pub(crate) fn refusal(&self, right: Right) -> Denial {
+        match self {
+            Self::Rejected(denial) => *denial,
+            Self::Anonymous | Self::Link(_) => Denial::NoKey,
+            Self::Everybody | Self::Admin | Self::Root | Self::Issued(_) => Denial::Lacks(right),
+        }
+    }
+}
+
+impl Shared {
+    fn opens(&self, resource: Resource<'_>) -> bool {
+        match (self, resource) {
+            (Self::Blob(shared), Resource::Blob(blob)) => *shared == blob,
+            (Self::Blob(shared), Resource::Object(owner, bucket, key)) => *shared == BlobId::of_key(owner, bucket, key),
+            (Self::Folder { bucket, prefix }, Resource::Object(_, name, key) | Resource::Listing(_, name, key)) => {
+                name == bucket && key.starts_with(prefix)
+            }
+            _ => false,
+        }
+    }
+}
+
+fn is_in_scope(scope: &KeyScope, right: Right, resource: Resource<'_>) -> bool {
+    match resource {
+        Resource::Node | Resource::Blob(_) => scope.allows_everywhere(right),
+        Resource::Membership | Resource::OwnerKey => false,
+        Resource::Bucket(bucket) => scope.allows(right, bucket, ""),
+        Resource::PartOf(bucket) if right == Right::Read => {
+            [Right::Read, Right::Create, Right::Delete].into_iter().any(|right| scope.allows_part_of(right, bucket))
+        }
+        Resource::PartOf(bucket) => scope.allows_part_of(right, bucket),
+        Resource::Object(_, bucket, key) | Resource::Listing(_, bucket, key) => scope.allows(right, bucket, key),
+    }
+}

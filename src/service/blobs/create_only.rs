@@ -1,0 +1,54 @@
+//! Enforces the create right: a key without the write right may add blobs and objects, but never replace them.
+//!
+//! 1. The check uses this node's records. A write on another node that has not arrived yet becomes a conflict.
+//! 2. Of two concurrent uploads to the same name on this node, only one succeeds.
+//! 3. Repeating an upload with the same content and headers succeeds, so a client can retry after a lost response.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::{BlobId, Payload};
+use parking_lot::Mutex;
+
+use super::Blobs;
+use crate::Error;
+use crate::auth::{Denial, Principal};
+
+/// The blobs that keys without the write right are publishing: at most one for each request in flight.
+pub(super) type Creating = Arc<Mutex<BTreeSet<BlobId>>>;
+
+/// Keeps a blob in [`Creating`] until it is dropped.
+pub(super) struct Reservation(Creating, BlobId);
+
+impl Blobs {
+    /// Refuses a write that would replace a blob, unless its author may do so. Hold the result until the write is done.
+    pub(super) fn check_replacement(&self, author: &Principal, blob: BlobId, new: &Payload) -> Result<Option<Reservation>, Error> {
+        let may_replace = author.issued_key().is_none_or(|key| match &new.object {
+            Some(object) => key.scope.allows(Right::Write, &object.bucket, &object.key),
+            None => key.scope.allows_everywhere(Right::Write),
+        });
+        if may_replace {
+            return Ok(None);
+        }
+        if !self.creating.lock().insert(blob) {
+            return Err(Error::Busy(1, "Another upload with this name is being stored. Try again.".to_owned()));
+        }
+        let reservation = Reservation(Arc::clone(&self.creating), blob);
+        let record = self.store.blob(blob)?.unwrap_or_default();
+        // System metadata differs between attempts, because it names the multipart upload.
+        let plain = |payload: &Payload| {
+            let mut plain = payload.clone();
+            plain.object.iter_mut().for_each(|object| object.system_metadata.clear());
+            plain
+        };
+        let mut held = record.versions().iter().filter_map(|version| version.content.payload());
+        if held.all(|held| plain(held) == plain(new)) { Ok(Some(reservation)) } else { Err(Denial::Exists.into()) }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.0.lock().remove(&self.1);
+    }
+}

@@ -1,0 +1,85 @@
+//! The settings of a bucket, and how they are stored in the system metadata of the bucket's object with the empty key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_cdn_protocol::WallTime;
+
+/// The entry that says when the bucket was created, in milliseconds since 1970. Only changed settings have it.
+pub(super) const CREATED: &str = "created";
+/// The entry that makes the whole bucket public. Followed by a colon and a prefix, it makes that prefix public.
+const PUBLIC: &str = "public";
+/// The entry that allows everybody to list the public objects.
+const LISTABLE: &str = "listable";
+
+/// The settings of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BucketConfig {
+    /// The key prefixes under which everybody may read objects. The empty prefix covers the whole bucket.
+    pub public: BTreeSet<String>,
+    /// Whether everybody may also list the public objects, and download them as a zip archive.
+    pub is_listable: bool,
+    /// Entries that this release does not know. They are written back unchanged, so that a change at an older node
+    /// does not erase the settings of a newer one.
+    unknown: BTreeMap<String, String>,
+}
+
+impl BucketConfig {
+    /// Whether everybody may read the object `key`, and so every object whose key starts with `key`.
+    pub fn is_public(&self, key: &str) -> bool {
+        self.public.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Makes everything under a prefix public or private. A wider prefix that is public stays public.
+    pub fn set_public(&mut self, prefix: &str, is_public: bool) {
+        self.public.retain(|held| !held.starts_with(prefix));
+        if is_public && !self.is_public(prefix) {
+            self.public.insert(prefix.to_owned());
+        }
+        // A bucket that is made public again later must not be listable by surprise.
+        self.is_listable &= !self.public.is_empty();
+    }
+
+    pub(super) fn decode(entries: &BTreeMap<String, String>) -> Self {
+        let mut config = Self::default();
+        for (name, value) in entries {
+            match name.split_once(':').unwrap_or((name, "")) {
+                (CREATED, "") => {}
+                (PUBLIC, prefix) => drop(config.public.insert(prefix.to_owned())),
+                (LISTABLE, "") => config.is_listable = true,
+                _ => drop(config.unknown.insert(name.clone(), value.clone())),
+            }
+        }
+        config
+    }
+
+    pub(super) fn encode(self, created: WallTime) -> BTreeMap<String, String> {
+        let public = self.public.iter().map(|prefix| if prefix.is_empty() { PUBLIC.to_owned() } else { format!("{PUBLIC}:{prefix}") });
+        let flags = public.chain(self.is_listable.then(|| LISTABLE.to_owned())).map(|name| (name, String::new()));
+        flags.chain([(CREATED.to_owned(), created.0.to_string())]).chain(self.unknown).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn a_change_of_the_settings_keeps_the_entries_that_this_release_does_not_know() {
+        let mut config = BucketConfig::decode(&entries(&[("created", "7"), ("public", ""), ("listable", ""), ("versioning", "on")]));
+        assert!(config.is_public("a") && config.is_listable);
+        config.set_public("", false);
+        assert_eq!(config.encode(WallTime(7)), entries(&[("created", "7"), ("versioning", "on")]));
+    }
+
+    #[test]
+    fn a_public_prefix_opens_only_the_keys_under_it() {
+        let mut config = BucketConfig::default();
+        config.set_public("img/", true);
+        let config = BucketConfig::decode(&config.encode(WallTime(7)));
+        assert_eq!(["img/a", "img/", "img", "", "a/img/"].map(|key| config.is_public(key)), [true, true, false, false, false]);
+    }
+}

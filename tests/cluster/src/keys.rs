@@ -1,0 +1,104 @@
+//! Starts locked nodes, and sends requests with an access key. Every key here is a string of the form `ID:SECRET`.
+
+use crate::{Answer, Node, Start, send};
+
+/// The root key of [`Node::locked`].
+pub const ROOT: &str = "root:correct-horse-battery";
+
+impl Node {
+    /// A locked node with the root key [`ROOT`], alone in its closed network.
+    pub fn locked() -> Self {
+        Self::locked_with(&[])
+    }
+
+    /// The same with more flags.
+    pub fn locked_with(flags: &[&str]) -> Self {
+        Self::with_root_key(ROOT, &[&["--closed"], flags].concat())
+    }
+
+    /// A node with these flags, and with that key as the root key in its environment.
+    pub fn with_root_key(key: &str, flags: &[&str]) -> Self {
+        Self::start_with(Start { flags: crate::owned(flags), variables: root_key_variables(key), ..Start::default() })
+    }
+
+    /// Starts a node with these flags that joins this node's closed network, and waits until the two have met.
+    pub fn add_member(&self, flags: &[&str]) -> Self {
+        let member = Self::start(&[&["--join", &self.invitation()], flags].concat());
+        let knows = |node: &Self, other: &Self| node.read("/members").text().contains(other.id());
+        crate::eventually("the two nodes have met", || knows(self, &member) && knows(&member, self));
+        member
+    }
+
+    /// An invitation for one node of this node's owner.
+    pub fn invitation(&self) -> String {
+        let answer = self.as_admin("POST", "/invitations");
+        assert_eq!(answer.status, 201, "{}", answer.text());
+        answer.json()["invitation"].as_str().unwrap().to_owned()
+    }
+
+    /// The admin key in its data folder. It is empty if the node is open.
+    pub fn admin_key(&self) -> String {
+        let file = std::fs::read_to_string(self.data.join("admin-key"));
+        file.or_else(|_| std::fs::read_to_string(self.folder().join("admin-key"))).unwrap_or_default().trim().to_owned()
+    }
+
+    /// Issues a key with these permissions, such as `read,write:app`.
+    pub fn issue(&self, may: &[&str]) -> String {
+        self.issue_with(&serde_json::json!({"may": may}))
+    }
+
+    /// Issues a key with this body for `POST /-/keys`.
+    pub fn issue_with(&self, request: &serde_json::Value) -> String {
+        let headers = [("content-type", "application/json")];
+        let answer = self.ask_with(&self.admin_key(), "POST", "/-/keys", &headers, Some(request.to_string().as_bytes()));
+        assert_eq!(answer.status, 201, "{}", answer.text());
+        let key = answer.json();
+        format!("{}:{}", key["id"].as_str().unwrap(), key["secret"].as_str().unwrap())
+    }
+
+    /// Revokes an issued key.
+    pub fn revoke(&self, key: &str) {
+        let answer = self.as_admin("DELETE", &format!("/-/keys/{}", key_id(key)));
+        assert_eq!(answer.status, 204, "{}", answer.text());
+    }
+
+    /// Sends a request with a key, or without a credential if the key is empty. PUT and POST send ten bytes.
+    pub fn ask(&self, key: &str, method: &str, path: &str) -> Answer {
+        self.ask_with(key, method, path, &[], matches!(method, "PUT" | "POST").then_some(b"0123456789"))
+    }
+
+    /// The same with these headers and this body.
+    pub fn ask_with(&self, key: &str, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Answer {
+        let bearer = format!("Bearer {key}");
+        let credential = (!key.is_empty()).then_some(("authorization", bearer.as_str()));
+        send(method, &self.url(path), &credential.into_iter().chain(headers.iter().copied()).collect::<Vec<_>>(), body)
+    }
+
+    /// Sends a request without a body, with the admin key if the node has one.
+    pub fn as_admin(&self, method: &str, path: &str) -> Answer {
+        self.ask_with(&self.admin_key(), method, path, &[], matches!(method, "PUT" | "POST" | "PATCH").then_some(b""))
+    }
+
+    /// Sends a GET, with the admin key if the node has one.
+    pub fn read(&self, path: &str) -> Answer {
+        self.as_admin("GET", path)
+    }
+
+    /// Sends a PUT, with the admin key if the node has one.
+    pub fn write(&self, path: &str, body: &[u8]) -> Answer {
+        self.ask_with(&self.admin_key(), "PUT", path, &[], Some(body))
+    }
+}
+
+/// The id of a key.
+pub fn key_id(key: &str) -> &str {
+    key.split_once(':').unwrap().0
+}
+
+/// The environment variables that give a node this root key.
+pub fn root_key_variables(key: &str) -> Vec<(String, String)> {
+    let (id, secret) = key.split_once(':').unwrap();
+    let variables =
+        [("GOSSIP_CDN_ROOT_KEY", id), ("GOSSIP_CDN_ROOT_SECRET", secret), ("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", secret)];
+    variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
+}

@@ -1,0 +1,298 @@
+//! Tests issued access keys: how they spread, what limits them, and what ends them.
+
+use std::process::Command;
+
+use gossip_cdn_cluster::voice::Voice;
+use gossip_cdn_cluster::{Events, Node, eventually, key_id, node_command, send};
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment};
+use gossip_cdn_protocol::{Member, MemberState, NodeId};
+use serde_json::{Value, json};
+
+use crate::access::closed::{failure, join, run};
+use crate::access::shared_links::share_blob;
+
+const WRONG_KEY: &str = "key id or the secret is wrong";
+
+/// A closed network whose nodes have met.
+pub(crate) fn network<const N: usize>() -> [Node; N] {
+    let mut nodes = vec![Node::start(&["--closed"])];
+    while nodes.len() < N {
+        nodes.push(nodes[0].add_member(&[]));
+    }
+    eventually("all have met", || nodes.iter().all(|node| node.status()["live_members"] == N));
+    nodes.try_into().ok().unwrap()
+}
+
+/// What curl prints.
+fn curl(arguments: &[&str]) -> String {
+    let output = Command::new("curl").arg("-sS").args(arguments).output().unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+#[test]
+fn curl_a_program_and_the_command_line_use_a_fresh_key_at_once_at_another_node() {
+    let [mut issuer, node] = network();
+    let fresh = || issuer.issue(&["read,write"]);
+    for _ in 0..10 {
+        assert_eq!(node.ask(&fresh(), "GET", "/blobs").status, 200);
+    }
+    assert!(curl(&["--oauth2-bearer", &fresh(), "-d", "hello", &node.url("/blobs")]).starts_with("http"));
+    let answer = curl(&["-u", &fresh(), "-d", "hello", &node.url("/blobs")]);
+    let (link, key) = (answer.split_once('?').unwrap().0, fresh());
+    let get = |at: &Node| node_command().args(["get", link, "--node", &at.server.url]).env("GOSSIP_CDN_KEY", &key).output().unwrap();
+    assert_eq!(get(&node).stdout, b"hello");
+    assert!(!get(&issuer).status.success(), "the host of a link gets no key");
+    issuer.server.kill();
+    assert_eq!(get(&node).stdout, b"hello", "the key does not depend on its issuer");
+}
+
+#[test]
+fn an_expired_a_revoked_and_a_wrong_key_each_get_their_own_sentence() {
+    let ([node], [other]) = (network(), network());
+    let short = node.issue_with(&json!({"may": ["read", "write"], "seconds": 1}));
+    let revoked = node.issue_with(&json!({"may": ["write"], "name": "laptop"}));
+    let said = |key: &str| node.ask(key, "PUT", "/a.txt").problem(401);
+    assert_eq!(node.ask(&revoked, "PUT", "/a.txt").status, 201);
+    assert!(said(&format!("{revoked}x")).contains(WRONG_KEY));
+    assert!(run(&node, &["key", "ls"]).contains("laptop"));
+    run(&node, &["key", "revoke", key_id(&revoked)]);
+    assert!(said(&revoked).contains("was revoked"));
+    assert!(said(&other.issue(&["write"])).contains("for this network"));
+    eventually("it expires", || node.ask(&short, "GET", "/blobs").status == 401);
+    assert!(said(&short).contains("expired at 2"));
+    let list = run(&node, &["key", "ls"]);
+    assert!(list.contains("expired") && !list.contains("laptop"), "{list}");
+    node.as_admin("DELETE", "/-/keys/GCDN0123456789ABCDEF").problem(404);
+}
+
+#[test]
+fn a_revocation_reaches_a_node_that_was_away_and_stays_there() {
+    let [mut first, mut away] = network();
+    let key = first.issue(&["read"]);
+    assert_eq!(away.ask(&key, "GET", "/blobs").status, 200);
+    away.server.terminate();
+    first.revoke(&key);
+    first.server.kill();
+    first.restart();
+    away.restart();
+    eventually("it hears of it", || away.ask(&key, "GET", "/blobs").status == 401);
+    away.server.terminate();
+    first.server.kill();
+    away.restart();
+    assert!(away.ask(&key, "GET", "/blobs").problem(401).contains("revoked"));
+}
+
+#[test]
+fn a_stream_ends_with_its_key() {
+    let [node] = network();
+    let key = node.issue(&["read"]);
+    let [mut events, mut messages] = ["/events", "/messages/stream"].map(|path| Events::open_as(&node.server, &key, path));
+    let happen = |text: &str| (node.upload("a.txt", text.as_bytes()), run(&node, &["say", text, "--wait"]));
+    happen("before");
+    events.next("record");
+    messages.next("message");
+    node.revoke(&key);
+    let (blob, _) = happen("news");
+    for rest in [events.end(), messages.end()] {
+        assert!(
+            rest.contains("expired or was revoked") && !rest.contains("news") && !rest.contains(blob.trim_start_matches("/blobs/")),
+            "{rest}"
+        );
+    }
+}
+
+#[test]
+fn a_key_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_together() {
+    let [mut first, second] = network();
+    let key = first.issue_with(&json!({"may": ["write"], "bytes": 55}));
+    let form = |node: &Node| curl(&["--oauth2-bearer", &key, "-F", "file=0123456789;filename=a.txt", &node.url("/blobs")]);
+    assert!(form(&first).starts_with("http"));
+    assert_eq!(first.ask(&key, "POST", "/messages").status, 202);
+    let statuses = std::thread::scope(|scope| {
+        [(); 8].map(|()| scope.spawn(|| first.ask(&key, "PUT", "/a.txt").status)).map(|upload| upload.join().unwrap())
+    });
+    assert_eq!(statuses.iter().filter(|status| **status == 201).count(), 3, "{statuses:?}");
+    first.server.kill();
+    first.restart();
+    eventually("the other node knows", || second.read("/-/keys").json()["keys"][0]["used"] == 50);
+    let chunked = curl(&["--oauth2-bearer", &key, "-H", "Transfer-Encoding: chunked", "-d", "123456", &second.url("/blobs")]);
+    for said in [first.ask(&key, "PUT", "/a.txt").problem(403), second.ask(&key, "POST", "/messages").problem(403), form(&second), chunked]
+    {
+        assert!(said.contains("remaining quota of 5 bytes"), "{said}");
+    }
+    assert_eq!(first.status()["blobs"], 4);
+}
+
+#[test]
+fn an_expulsion_ends_all_issued_keys_and_the_links_that_the_expelled_node_has_signed() {
+    let [founder, kept, out] = network();
+    let upload = |key: &str| curl(&["-u", key, "-d", "hello", &kept.url("/blobs")]);
+    let keys = [&founder, &out].map(|node| node.issue(&["write"]));
+    eventually("another node takes the keys", || keys.iter().all(|key| upload(key).starts_with("http")));
+    assert!(!kept.read("/-/keys").text().contains(keys[0].split_once(':').unwrap().1));
+    let blob = kept.upload("a.txt", b"a");
+    let [of_founder, of_out] = [&founder, &out].map(|node| share_blob(node, &node.admin_key(), &blob));
+    assert_eq!(kept.get(&of_out).text(), "a");
+    run(&founder, &["expel", out.id()]);
+    eventually("the keys have ended", || keys.iter().all(|key| upload(key).contains("knew its secret was expelled")));
+    assert!(kept.get(&of_out).problem(403).contains("revoked"));
+    assert_eq!(kept.get(&of_founder).text(), "a");
+    let new = founder.issue(&["write"]);
+    eventually("a new key works", || upload(&new).starts_with("http"));
+    kept.revoke(&new);
+    assert!(upload(&new).contains("revoked"));
+}
+
+#[test]
+fn a_key_by_plain_http_from_a_public_address_needs_a_flag() {
+    let [mut node] = network();
+    let key = node.issue(&["read"]);
+    let list = |node: &Node, way| node.ask_with(&key, "GET", "/blobs", &[("forwarded", way)], None);
+    assert_eq!(list(&node, "for=203.0.113.7;proto=https").status, 200);
+    assert!(!run(&node, &["doctor"]).contains("plain HTTP"));
+    assert_eq!(list(&node, "for=10.0.0.7;proto=http").status, 200);
+    assert!(run(&node, &["doctor"]).contains("plain HTTP"));
+    assert!(list(&node, "for=203.0.113.7;proto=http").problem(403).contains("--plain-keys"));
+    node.server.kill();
+    node.restart_with(&["--plain-keys"]);
+    assert_eq!(list(&node, "for=203.0.113.7;proto=http").status, 200);
+}
+
+#[test]
+fn an_open_node_says_that_it_has_neither_keys_nor_shared_links() {
+    let node = Node::alone();
+    let link = node.url(&node.upload("a.txt", b"a"));
+    for command in [&["key", "create"][..], &["key", "ls"], &["key", "revoke", "GCDN0123456789ABCDEF"], &["share", &link]] {
+        assert!(failure(&node, command).contains("This node is open"), "{command:?}");
+    }
+}
+
+#[test]
+fn nothing_of_one_owner_holds_at_the_node_of_another() {
+    let [founder] = network();
+    let guest = join(&run(&founder, &["invite", "--owner", "ada"]));
+    eventually("they have met", || [&founder, &guest].iter().all(|node| node.status()["live_members"] == 2));
+    let key = founder.issue(&["read"]);
+    for (issuer, other) in [(&founder, &guest), (&guest, &founder)] {
+        for key in [issuer.issue(&["admin"]), issuer.admin_key()] {
+            assert_eq!(issuer.ask(&key, "GET", "/blobs").status, 200);
+            assert!(other.ask(&key, "GET", "/blobs").problem(401).contains(WRONG_KEY));
+        }
+        let link = share_blob(issuer, &issuer.admin_key(), &issuer.upload("a.txt", b"a"));
+        assert!(other.get(&link).problem(403).contains("another server"));
+    }
+    run(&founder, &["expel", "ada"]);
+    assert!(founder.ask(&key, "GET", "/blobs").text().contains("a.txt"), "the guest never knew the secret");
+}
+
+/// The credentials of a node that the test plays, with an invitation of these flags.
+fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
+    let invitation = run(node, &[&["invite"], flags].concat()).trim().rsplit(' ').next().unwrap().parse().unwrap();
+    let key = [seed; 32].into();
+    Credentials { node: Enrolment::Invited(invitation).node_credentials(&key), key }
+}
+
+/// Shows the claim of a played node. Returns the base URL by which it calls.
+fn enter(node: &Node, credentials: &Credentials) -> String {
+    let (key, address) = (credentials.node.first, "http://127.0.0.1:9".to_owned());
+    let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
+    let base = Voice::new(credentials.key.to_bytes()).to(node);
+    call(&base, "members", &json!({"members": [credentials.sign_claim(claim)], "full": true}));
+    base
+}
+
+fn call(base: &str, kind: &str, body: &Value) -> Value {
+    let message = json!({"v": 2, "c": "gossip-cdn", "i": 1, "b": body}).to_string();
+    let answer = send("POST", &format!("{base}/gossip/{kind}"), &[("content-type", "application/json")], Some(message.as_bytes()));
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    answer.json()["b"].take()
+}
+
+#[test]
+fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_ledger() {
+    let [node] = network();
+    let (own, guest) = (enter(&node, &invited(&node, &[], 1)), enter(&node, &invited(&node, &["--owner", "ada"], 2)));
+    let has_fingerprint = |base| call(base, "exchange", &json!({"r": node.root(), "m": 0})).get("g").is_some();
+    assert!(!has_fingerprint(&own), "an empty ledger costs nothing");
+    let key = node.issue(&["read"]);
+    assert!(has_fingerprint(&own) && !has_fingerprint(&guest));
+    let nothing = json!({"ledger": {"keys": {}, "revoked": {}}});
+    let until = call(&own, "grants", &nothing)["ledger"]["keys"][key_id(&key)]["key"]["until"].take();
+    let revocation = json!({"ledger": {"keys": {}, "revoked": {key_id(&key): until}}});
+    assert!(call(&guest, "grants", &nothing) == nothing && call(&guest, "grants", &revocation) == nothing);
+    assert_eq!(node.ask(&key, "GET", "/blobs").status, 200);
+    let status = |path| send("GET", &format!("{guest}{path}"), &[], None).status;
+    assert_eq!(["/status", "/blobs", "/members", "/-/keys"].map(status), [200, 401, 401, 401]);
+    call(&own, "grants", &revocation);
+    assert!(node.ask(&key, "GET", "/blobs").problem(401).contains("revoked"), "the same message from an own node has an effect");
+}
+
+#[test]
+fn a_node_that_replaces_its_tls_key_keeps_its_issued_keys_and_links() {
+    let [mut node] = network();
+    let (before, blob) = (node.issue(&["read"]), node.upload("a.txt", b"a"));
+    let link = share_blob(&node, &before, &blob);
+    node.server.kill();
+    node.restart_with(&["--new-key"]);
+    let status = |key: &str| node.ask(key, "GET", "/blobs").status;
+    assert_eq!([status(&before), status(&node.issue(&["read"]))], [200; 2]);
+    assert_eq!([link, share_blob(&node, &before, &blob)].map(|link| node.get(&link).status), [200; 2]);
+}
+
+#[test]
+fn a_key_for_one_bucket_sees_no_other_in_lists_and_events() {
+    let [node] = network();
+    for bucket in ["app", "app-2", "other"] {
+        node.write(&format!("/{bucket}/old"), b"x");
+    }
+    let names = |may: &[&str]| {
+        let list = node.ask(&node.issue(may), "GET", "/-/buckets").json();
+        list["buckets"].as_array().unwrap().iter().map(|bucket| bucket["name"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+    };
+    let scopes = [&["read:app"][..], &["write:app/in/", "read:other"], &["read:unknown"], &["metrics"], &["read"]];
+    assert_eq!(scopes.map(names), ["app", "app other", "", "", "app app-2 other"]);
+
+    let mut events = Events::open_as(&node.server, &node.issue(&["read:app/in/"]), "/events");
+    node.as_admin("PATCH", "/-/buckets/other?public=true");
+    node.upload("loose.txt", b"x");
+    for hidden in ["/other/in/a", "/app-2/in/a", "/app/out/a", "/app/inside"] {
+        assert_eq!(node.write(hidden, b"x").status, 201);
+    }
+    let visible = node.write("/app/in/a", b"x");
+    assert_eq!(events.next("record").1["id"], visible.header("blob"));
+}
+
+#[test]
+fn a_failed_precondition_does_not_tell_a_write_only_key_the_hash() {
+    let [node] = network();
+    let stored = node.write("/app/a", b"secret");
+    let hash = stored.header("etag").trim_matches('"');
+    for path in ["/app/a".to_owned(), format!("/blobs/{}", stored.header("blob"))] {
+        for (method, body) in [("PUT", Some(&b"x"[..])), ("DELETE", None)] {
+            let refused = |may| node.ask_with(&node.issue(&[may]), method, &path, &[("if-match", "\"other\"")], body);
+            let (blind, reader) = (refused("write,delete"), refused("read,write,delete"));
+            assert_eq!((blind.status, reader.status), (412, 412), "{method} {path}");
+            assert!(!format!("{:?} {}", blind.headers, blind.text()).contains(hash), "{method} {path}: {blind:?}");
+            assert!(reader.header("etag").contains(hash), "{method} {path}: {reader:?}");
+        }
+    }
+}
+
+#[test]
+fn a_key_that_a_browser_adds_by_itself_changes_nothing_from_another_origin() {
+    let [node] = network();
+    let (key, blob) = (node.issue(&["admin"]), node.upload("a.txt", b"a"));
+    let before = (node.root(), node.read("/-/keys").text());
+    let share = format!("/shares?blob={}", blob.trim_start_matches("/blobs/"));
+    let status = |method, path: &str, origin: &str| {
+        let request = ["-u", &key, "-X", method, "-H", "Content-Type: application/json", "-d", r#"{"may": ["admin"]}"#, &node.url(path)];
+        curl(&[&["-o", "/dev/null", "-w", "%{http_code}", "-H", &format!("Origin: {origin}")][..], &request].concat())
+    };
+    for (method, path) in [("POST", "/blobs"), ("PUT", "/app/a"), ("DELETE", &blob), ("POST", "/-/keys"), ("POST", &share)] {
+        for origin in ["http://evil.example", "null"] {
+            assert_eq!(status(method, path, origin), "403", "{method} {path} from {origin}");
+        }
+    }
+    assert_eq!((node.root(), node.read("/-/keys").text()), before);
+    assert_eq!(status("POST", "/-/keys", &node.server.url), "201");
+}

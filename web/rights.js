@@ -1,0 +1,25 @@
+// The rights of the current access key. The page uses them to hide what the node would refuse; the node enforces them.
+
+import { isLocked } from './api.js';
+
+/** Rights that another right includes. The admin right includes all. */
+const INCLUDED_IN = { create: 'write', metrics: 'read' };
+
+let permissions = [];
+
+/** Sets the permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. */
+export function setPermissions(texts) {
+  permissions = texts.map((text) => {
+    const [, rights, bucket, prefix = ''] = text.match(/^([^:]*)(?::([^/]*)\/?(.*))?$/s);
+    return { rights: rights.split(','), bucket, prefix };
+  });
+}
+
+/** The permissions that give a right. `bucket` is undefined in a permission that covers everything. */
+export const places = (right) => permissions.filter(({ rights }) => [right, INCLUDED_IN[right], 'admin'].some((name) => rights.includes(name)));
+
+/** Whether the key has a right on an object or a prefix. Without `bucket`: on the whole node. */
+export const may = (right, bucket, key = '') => places(right).some((place) => !place.bucket || (place.bucket === bucket && key.startsWith(place.prefix)));
+
+/** Whether the plain link of a blob or folder needs a key. */
+export const isPrivate = (target) => isLocked && !target.public;
