@@ -6,7 +6,6 @@
 //! 3. The check fails closed. If a route succeeds although no extractor has authorized the request, [`finish`] replaces
 //!    the response with an error. A client without a key cannot reach any route that changes something.
 
-mod exposure;
 pub(crate) mod may;
 mod watched;
 
@@ -25,7 +24,6 @@ use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
 use gossip_cdn_service::{Error, Service};
 
-use self::exposure::confine;
 use self::may::Target as _;
 pub(crate) use self::watched::Watched;
 use crate::buckets::keys::KeyPath;
@@ -80,7 +78,7 @@ pub(crate) fn allow(request: &HttpRequest, exposure: Exposure) {
 pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
     let (status, exposure) = (response.status(), request.extensions().get::<Exposure>().copied());
     match exposure {
-        Some(exposure) => confine(exposure, response.headers_mut()),
+        Some(exposure) => exposure.confine(response.headers_mut()),
         None if status.is_client_error() || status.is_server_error() => {}
         None => *response = HttpResponse::from_error(problem(&Error::internal("the route declares no right"))),
     }

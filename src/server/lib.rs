@@ -16,6 +16,7 @@
 //! | [`tasks`] | work that must finish even if the client disconnects |
 //! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
 //! | [`transport`] | whether a client is local, and whether its request was encrypted |
+//! | [`exposure`] | whether shared caches and other origins may see a response |
 //! | [`content_policy`] | what a browser may do with a stored file |
 //! | [`clock`] | the operating system's time and random bytes |
 //! | [`logging`], [`signals`] | the log on stderr; SIGINT, SIGTERM and SIGHUP |
@@ -49,6 +50,7 @@ pub mod content_policy;
 pub mod endpoints;
 pub mod events;
 pub mod exposition;
+pub mod exposure;
 pub mod guard;
 pub mod logging;
 pub mod page;

@@ -32,6 +32,7 @@ mod quota;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Record};
+pub use gossip_cdn_server::exposure::Exposure;
 
 pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey};
 pub use self::denial::Denial;
@@ -60,21 +61,6 @@ pub enum Resource<'a> {
     Object(OwnerId, &'a str, &'a str),
     /// The list of the objects under a prefix, by owner, bucket and prefix.
     Listing(OwnerId, &'a str, &'a str),
-}
-
-/// Who may see a response besides the client: shared caches, and scripts of other origins in the client's browser.
-/// Later variants are stricter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Exposure {
-    /// Whoever the response's own headers allow.
-    Public,
-    /// Everybody who can reach the node. Scripts of other origins must not, because they could guess a key and reach
-    /// the node through a browser in the node's network.
-    Unguarded,
-    /// Whoever has the shared link, until it expires.
-    Shared,
-    /// Only the client.
-    Private,
 }
 
 impl Service {
