@@ -3,20 +3,20 @@
 //! A signature is either in the `Authorization` header or in the query of a presigned URL. It is verified in these
 //! steps:
 //!
-//! 1. [`crate::validation`] makes three checks. A SigV4 signature must cover the required `x-amz-*` headers. A
-//!    presigned SigV4 URL must be valid for at most a week. With a SigV2 `Authorization` header, the request's date
-//!    must be within 15 minutes of the node's clock.
+//! 1. [`crate::validation`] makes three checks. A SigV4 signature must cover `Host` and the `x-amz-*` headers. A
+//!    presigned URL must be valid for at most a week. With a SigV2 `Authorization` header, the request's date must be
+//!    within 15 minutes of the node's clock.
 //! 2. The `s3s` crate calls `get_secret_key` in this module to look up the secret of the request's access key.
 //! 3. `s3s` recomputes the signature (an HMAC of the canonical request) with that secret, and compares it with the
 //!    client's. Signed chunks of an `aws-chunked` body are verified later, as they arrive.
 //! 4. `s3s` calls `check` in this module, which maps the operation to the rights that it needs.
 //!    [`gossip_cdn_service::auth`] decides whether the client has those rights.
 //!
-//! Everybody may read and list the objects of a public bucket, without a signature.
+//! Everybody may read public objects without a signature, and list them if their bucket is listable.
 //!
-//! A request signed with a secret key may use any host name and come from any origin, because a malicious web page
-//! cannot forge the signature. Unsigned requests, and requests signed with the publicly known default key pair, must
-//! pass the checks against DNS rebinding and cross-site request forgery.
+//! A request signed with a secret key may come from any origin, because a malicious web page cannot forge the
+//! signature. Unsigned requests, and requests signed with the publicly known key of an open node, must pass the check
+//! against cross-site request forgery. An open node also checks the host name, to prevent DNS rebinding.
 
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::scope::Right;
@@ -29,10 +29,13 @@ use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
-use super::{Api, Call, OPERATIONS, forward, validation};
+use super::{Api, Call, OPERATIONS, forward, validation, xml};
 
 /// The only operations that a client without a key may call. What they ask for must also be public.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
+
+/// The operations that run on the node where their multipart upload began.
+const FORWARDED: [&str; 5] = ["UploadPart", "UploadPartCopy", "ListParts", "AbortMultipartUpload", "CompleteMultipartUpload"];
 
 /// The part of a request on which an operation needs its right.
 #[derive(Clone, Copy)]
@@ -94,10 +97,11 @@ impl Call {
         Ok(self.access_key.get_or_init(|| known).secret.reveal().into())
     }
 
-    /// Runs after the signature was checked, and before the body is read.
+    /// Runs after the signature was checked, and before `s3s` reads the body.
     async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), ApiError> {
         let (operation, bucket) = (asked.s3_op().name(), asked.s3_path().get_bucket_name());
         let signer = asked.credentials().and(self.access_key.get()).map(|key| key.principal.clone());
+        validation::check_operation(self, operation, signer.is_some())?;
         let is_proven = signer.is_some() && self.service.settings.is_locked;
         self.principal.replace(signer.unwrap_or_else(|| self.service.anonymous()));
         if !is_proven {
@@ -118,10 +122,13 @@ impl Call {
         if let Some(first) = self.service.settings.bucket.as_deref().filter(|first| bucket.is_none_or(|bucket| bucket == *first)) {
             Box::pin(self.service.buckets.make(first)).await?;
         }
-        match self.parameter("uploadId") {
-            Some(id) => Box::pin(forward::pass_on(self, id)).await,
-            None => Ok(()),
+        if let Some(id) = self.parameter("uploadId").filter(|_| FORWARDED.contains(&operation)) {
+            Box::pin(forward::pass_on(self, id)).await?;
         }
+        if xml::OPERATIONS.contains(&operation) {
+            Box::pin(xml::receive(self, operation)).await?;
+        }
+        Ok(())
     }
 
     /// Checks the right that the operation has declared. An operation that has declared none is not implemented.
@@ -146,7 +153,7 @@ impl Call {
     fn pass_guards(&self) -> Result<(), ApiError> {
         let (guards, head) = (&self.guards, self.request.head());
         let names_bucket = self.header("host").and_then(|host| guards.hosts.subdomain(host)).is_some();
-        let host = if names_bucket { Ok(()) } else { guards.hosts.check(head) };
+        let host = if names_bucket || self.service.settings.is_locked { Ok(()) } else { guards.hosts.check(head) };
         host.and_then(|()| guards.origins.check(head)).map_err(|problem| api_error!(AccessDenied, "{problem}"))
     }
 }

@@ -2,9 +2,9 @@
 //! two depend on different versions of the `http` crate.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
+use std::{io, iter};
 
 use actix_web::body::SizedStream;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -12,7 +12,7 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::object::HEADERS;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::content_policy::ContentPolicy;
@@ -27,10 +27,9 @@ use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
 use super::frames::Reframer;
-use super::{Api, Call, validation};
+use super::xml::MAX_XML;
+use super::{Api, Call, caching, validation};
 
-/// Largest body of XML, in bytes: 10,000 parts with their checksums fit.
-const MAX_XML: usize = 4 << 20;
 /// Most bytes that `s3s` may hold until it has checked their signature. Clients sign frames of 64 KiB to 1 MiB.
 const MAX_BUFFERED: usize = 16 << 20;
 
@@ -47,6 +46,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         request: request.request().clone(),
         parameters: validation::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
         body: Body::new(payload, service.settings.client_timeout),
+        xml: Cell::new(None),
         service,
         guards,
         access_key: OnceCell::new(),
@@ -61,7 +61,8 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         return Ok(request.into_response(answer));
     }
     let answer = ask(&call).await.or_else(|error| call.with_request_id(error).to_http_response()).map_err(Problem::internal)?;
-    let answer = call.answer.take().unwrap_or_else(|| outgoing(&call, answer));
+    let mut answer = call.answer.take().unwrap_or_else(|| outgoing(&call, answer));
+    caching::restrict(&call, answer.headers_mut());
     if let Some(given_up) = request.conn_data::<GivenUp>().filter(|_| !answer.status().is_success()) {
         given_up.hold(call.body.clone());
     }
@@ -114,7 +115,10 @@ fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, ApiError> {
 fn body_of(call: Rc<Call>) -> StreamingBlob {
     let is_signed = call.header("authorization").is_some();
     let mut reframer = Reframer::new(is_signed && call.header("x-amz-content-sha256") == Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER"));
-    StreamingBlob::wrap(SendWrapper::new(call.body.clone().map(move |chunk| {
+    // `s3s` polls this stream after the access check, which may have received the body already.
+    let receiver = Rc::clone(&call);
+    let received = stream::iter(iter::from_fn(move || receiver.xml.take().map(Ok)));
+    StreamingBlob::wrap(SendWrapper::new(received.chain(call.body.clone()).map(move |chunk| {
         let chunk = chunk.map_err(io::Error::other)?;
         call.buffered.update(|bytes| bytes + chunk.len());
         if call.buffered.get() > MAX_BUFFERED {

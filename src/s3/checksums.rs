@@ -110,8 +110,16 @@ pub(super) fn hex(md5: Md5) -> String {
     format!("{:032x}", u128::from_be_bytes(md5.finalize()))
 }
 
-fn bad_digest(name: &str) -> ApiError {
+pub(super) fn bad_digest(name: &str) -> ApiError {
     Error::Digest(name.to_owned()).into()
+}
+
+/// Compares the `Content-MD5` header, if there is one, with the body's MD5 in hexadecimal digits.
+pub(super) fn check_content_md5(call: &Call, md5: &str) -> Result<(), ApiError> {
+    let Some(sent) = call.header("content-md5") else { return Ok(()) };
+    let sent = STANDARD.decode(sent).ok().and_then(|sent| sent.try_into().ok()).map(u128::from_be_bytes);
+    let sent = sent.ok_or_else(|| api_error!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
+    if format!("{sent:032x}") == md5 { Ok(()) } else { Err(bad_digest("Content-MD5")) }
 }
 
 /// Watches the bytes of an object or a part on their way to the store.
@@ -160,12 +168,8 @@ impl<'a> Intake<'a> {
         }
         let (tag, checksum) = (hex(self.md5), self.checksummer.finish());
         // The digests of a copy's request are those of its empty body.
-        if let Some(sent) = call.header("content-md5").filter(|_| call.header("x-amz-copy-source").is_none()) {
-            let sent = STANDARD.decode(sent).ok().and_then(|sent| sent.try_into().ok()).map(u128::from_be_bytes);
-            let sent = sent.ok_or_else(|| api_error!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
-            if format!("{sent:032x}") != tag {
-                return Err(bad_digest("Content-MD5"));
-            }
+        if call.header("x-amz-copy-source").is_none() {
+            check_content_md5(call, &tag)?;
         }
         if let Some((name, sum)) = &checksum {
             let trailers = call.trailers.take().and_then(|trailers| trailers.take()).unwrap_or_default();

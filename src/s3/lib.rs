@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `bridge`, `frames` | conversion between actix-web and `s3s` |
 //! | `validation`, `access` | request validation; signatures and access control |
+//! | `xml`, `caching` | digests of XML request bodies; what shared caches may store |
 //! | `buckets`, `list` | buckets, and lists of their keys |
 //! | `read`, `write`, `conditions`, `checksums` | objects |
 //! | `multipart`, `completion`, `layout`, `forward` | multipart uploads, here and at other nodes |
@@ -22,6 +23,7 @@
 mod access;
 mod bridge;
 mod buckets;
+mod caching;
 mod checksums;
 mod completion;
 mod conditions;
@@ -34,12 +36,13 @@ mod multipart;
 mod read;
 mod validation;
 mod write;
+mod xml;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
-use actix_web::web::Data;
+use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_server::body::Body;
@@ -67,6 +70,8 @@ struct Call {
     /// The names and values in its query, decoded.
     parameters: Vec<(String, String)>,
     body: Body,
+    /// The body, if it is XML that has been received and verified.
+    xml: Cell<Option<Bytes>>,
     service: Data<Service>,
     guards: Data<Guards>,
     /// The access key that the request names.

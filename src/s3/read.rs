@@ -8,12 +8,13 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{HEADERS, TAG};
 use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::{Exposure, Resource};
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::read::Found;
 use http1::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Response, dto};
 use send_wrapper::SendWrapper;
 
+use super::caching::{self, CACHE_HEADERS};
 use super::checksums::{CHECKSUM, KIND, Metadata, with_checksum};
 use super::conditions::is_modified;
 use super::errors::{ApiError, api_error};
@@ -78,19 +79,17 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     let mut headers = HeaderMap::with_capacity(8);
     add(&mut headers, "etag", &tag);
     add(&mut headers, "last-modified", &httpdate::fmt_http_date(seconds(found.version.stamp.wall())));
-    if !is_modified(call, "", found)? {
+    object.iter().for_each(|object| caching::allow_if_public(call, object));
+    let is_modified = is_modified(call, "", found)?;
+    let kept = object.iter().flat_map(|object| &object.headers).map(|(name, value)| (name.as_str(), value));
+    // A 304 repeats only the caching headers (RFC 9110 section 15.4.5).
+    for (name, value) in kept.chain([("content-type", media_type)]).filter(|(name, _)| is_modified || CACHE_HEADERS.contains(name)) {
+        add(&mut headers, name, value);
+    }
+    if !is_modified {
         let mut error = S3Error::new(S3ErrorCode::NotModified);
         error.set_headers(headers);
         return Err(ApiError(error));
-    }
-    // Shared caches must not give a signed answer to others, or keep it beyond the end of its URL.
-    add(&mut headers, "vary", "Authorization, Origin");
-    if call.exposure.get() == Exposure::Private && call.header("authorization").is_none() {
-        add(&mut headers, "cache-control", "private");
-    }
-    let kept = object.iter().flat_map(|object| &object.headers).map(|(name, value)| (name.as_str(), value));
-    for (name, value) in kept.chain([("content-type", media_type)]) {
-        add(&mut headers, name, value);
     }
     let (range, checksum) = match (range.filter(|_| call.header("if-range").is_none_or(|held| held == tag)), part) {
         (None, None) => (None, None),

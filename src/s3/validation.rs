@@ -22,8 +22,11 @@ const UNMET: [&str; 4] = ["x-amz-server-side-encryption", "x-amz-copy-source-ser
 const PLAIN: [&str; 7] = ["x-", "content-", "cache-control", "awsaccesskeyid", "signature", "expires", "versionid"];
 /// How far the date of a signed request may be from this node's clock, as in S3.
 const MAX_SKEW: Duration = Duration::from_mins(15);
-/// Longest life of a presigned URL of version 4, in seconds, as in S3.
+/// Longest life of a presigned URL, in seconds. S3 has the same limit for SigV4.
 const MAX_PRESIGNED: u64 = 7 * 24 * 3600;
+/// The operations that a presigned SigV2 URL may run. SigV2 signs only some parameters, so whoever has a URL for another
+/// operation could change what it does, for example the prefix of a listing.
+const PRESIGNED_V2: [&str; 5] = ["GetObject", "HeadObject", "PutObject", "DeleteObject", "UploadPart"];
 
 /// The parameters of a query, decoded as `s3s` decodes them.
 pub(super) fn parameters(request: &HttpRequest) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
@@ -53,12 +56,28 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     {
         return Err(api_error!(InvalidArgument, "The value of the header {name} is not valid UTF-8."));
     }
+    // `s3s` leaves a repeated parameter out of a SigV2 signature, but still uses it to choose the operation.
+    let mut seen = BTreeSet::new();
+    if let Some((name, _)) = call.parameters.iter().find(|(name, _)| !seen.insert(name.as_str())) {
+        return Err(api_error!(InvalidArgument, "A request may have only one {name:?} parameter."));
+    }
     let is_form = || call.header("content-type").is_some_and(|text| text.to_ascii_lowercase().contains("multipart/form-data"));
     if call.request.method() == Method::POST && is_form() {
         return Err(api_error!(NotImplemented, "POST form uploads are not supported. Use a presigned PUT URL."));
     }
     let mut names = headers.keys().map(|name| name.as_str()).chain(call.parameters.iter().map(|(name, _)| name.as_str()));
     names.find(|name| UNMET.iter().any(|start| name.starts_with(start))).map_or_else(|| check_signature(call), |name| Err(unmet(name)))
+}
+
+/// Refuses what a request may do only with a signature, or only with a stronger one.
+pub(super) fn check_operation(call: &Call, operation: &str, is_signed: bool) -> Result<(), ApiError> {
+    if call.parameter("Signature").is_some() && !PRESIGNED_V2.contains(&operation) {
+        return Err(api_error!(AccessDenied, "A presigned URL for {operation} must use AWS Signature Version 4."));
+    }
+    match call.parameters.iter().find(|(name, _)| !is_signed && name.starts_with("response-")) {
+        Some((name, _)) => Err(api_error!(InvalidRequest, "The parameter {name:?} is allowed only in a signed request.")),
+        None => Ok(()),
+    }
 }
 
 /// Refuses a plain write or delete with an unknown parameter. It stands for an operation that `s3s` does not know.
@@ -88,19 +107,29 @@ fn check_signature(call: &Call) -> Result<(), ApiError> {
             life.ok_or_else(|| api_error!(AccessDenied, "X-Amz-Expires must be between 1 and 604800 seconds (one week)."))?;
             check_signed(call, call.parameter("X-Amz-SignedHeaders").unwrap_or_default())
         }
+        None if in_query_2 => check_expiry(call),
         None => Ok(()),
     }
 }
 
-/// Checks that a signature of version 4 covers all of S3's headers.
+/// Checks that a presigned SigV2 URL expires within a week. The URL does not say when it was signed.
+fn check_expiry(call: &Call) -> Result<(), ApiError> {
+    let latest = call.now().0 / 1000 + MAX_PRESIGNED + MAX_SKEW.as_secs();
+    match call.parameter("Expires").and_then(|time| time.parse::<u64>().ok()) {
+        Some(time) if time <= latest => Ok(()),
+        _ => Err(api_error!(AccessDenied, "A presigned URL must expire within a week. Sign it for a shorter time.")),
+    }
+}
+
+/// Checks that a signature of version 4 covers all of S3's headers, and `Host`, which may name the bucket.
 fn check_signed(call: &Call, signed: &str) -> Result<(), ApiError> {
     let mut covered = BTreeSet::new();
     if !signed.split(';').all(|name| covered.insert(name)) {
         return Err(api_error!(AuthorizationHeaderMalformed, "SignedHeaders must not list a header more than once."));
     }
     let names = call.request.headers().keys().map(|name| name.as_str());
-    let mut needed = names.filter(|name| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && *name != "x-amz-content-sha256");
-    match needed.find(|name| !covered.contains(name)) {
+    let needed = names.filter(|name| name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && *name != "x-amz-content-sha256");
+    match needed.chain(["host"]).find(|name| !covered.contains(name)) {
         Some(name) => Err(api_error!(AccessDenied, "The signature does not cover the header {name}.")),
         None => Ok(()),
     }
