@@ -120,6 +120,9 @@ impl Problem {
     /// The problem as a page for people, without its headers.
     pub(crate) fn page(&self, request_id: Option<&str>) -> HttpResponse {
         let title = match self.0.status {
+            StatusCode::UNAUTHORIZED => "This is private",
+            StatusCode::FORBIDDEN if self.0.kind.starts_with("link") => "This link does not work",
+            StatusCode::FORBIDDEN => "You do not have access",
             StatusCode::NOT_FOUND => "There is nothing here",
             StatusCode::GONE => "This was deleted",
             StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
@@ -130,8 +133,16 @@ impl Problem {
             StatusCode::SERVICE_UNAVAILABLE => "Open the link again in a minute.",
             _ => "",
         };
+        // The usual text of this problem explains how a program sends a key.
+        let detail = match self.0.kind {
+            "no-key-sent" => {
+                "If somebody sent you this address, ask them for a shared link. If you have an access key, sign in on the server's \
+                 start page and open it from there."
+            }
+            _ => &self.0.detail,
+        };
         let request = request_id.map(|id| format!("<p class=\"soft\">Request {}</p>", Text(id))).unwrap_or_default();
-        let body = format!("<h1>{}</h1><p class=\"lead\">{}</p><p>{hint}</p>{request}", Text(title), Text(&self.0.detail));
+        let body = format!("<h1>{}</h1><p class=\"lead\">{}</p><p>{hint}</p>{request}", Text(title), Text(detail));
         Page { title, whose: "", script: None, body: &body, foot: "" }.respond(Assets(&[]), HttpResponse::build(self.0.status))
     }
 
