@@ -1,4 +1,4 @@
-//! The JSON API for buckets: it lists, creates and removes buckets, lists their keys, and makes them public or private.
+//! The JSON API for buckets: it lists, creates and removes buckets, lists their keys, and changes their settings.
 
 pub(crate) mod keys;
 pub(crate) mod objects;
@@ -7,13 +7,14 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
-use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse, KeysResponse, ObjectResponse};
+use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;
+use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_store::{KeyQuery, ListedObject};
+use gossip_cdn_store::{BucketUsage, KeyQuery, ListedObject};
 use serde::Deserialize;
 
 use crate::auth;
@@ -52,6 +53,10 @@ pub(crate) struct BucketChange {
     prefix: String,
     /// Whether everybody may also list the public objects, and download them as a zip archive.
     listable: Option<bool>,
+    /// The most bytes that the bucket may hold, such as `1000000` or `10GiB`. `none` removes this quota.
+    max_bytes: Option<String>,
+    /// The most objects that the bucket may hold. `none` removes this quota.
+    max_objects: Option<String>,
 }
 
 /// Lists the buckets.
@@ -66,7 +71,7 @@ pub(crate) async fn list_buckets(
     let limit = page_limit(query.limit)?;
     let found = service.buckets_of(&principal, &query.prefix, &query.after, limit + 1)?;
     let next = (found.len() > limit).then(|| found[limit - 1].name.clone());
-    let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &service, bucket)).collect();
+    let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &service, bucket)).collect::<Result<_, _>>()?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(BucketsResponse { buckets, next }))
 }
 
@@ -104,11 +109,11 @@ pub(crate) async fn make_bucket(
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let is_new = service.buckets.make(&name).await?;
+    let is_new = service.buckets.make(&auth::principal(&request), &name).await?;
     Ok(if is_new { HttpResponse::Created() } else { HttpResponse::Ok() }.json(find(&request, &service, &name)?))
 }
 
-/// Changes the settings of a bucket, such as which objects are public.
+/// Changes the settings of a bucket, such as its quota and which objects are public.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
     responses((status = 200, description = "The setting was saved", body = BucketResponse),
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
@@ -123,7 +128,7 @@ pub(crate) async fn change_bucket(
     Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
 }
 
-/// Removes an empty bucket.
+/// Removes an empty bucket. If the bucket has a quota or is public, this also needs the admin right.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
     responses((status = 204, description = "The bucket was removed"),
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
@@ -131,9 +136,10 @@ pub(crate) async fn change_bucket(
 #[delete("/-/buckets/{bucket}")]
 pub(crate) async fn remove_bucket(
     May(WholeBucket(name)): MayDelete<WholeBucket>,
+    request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.buckets.remove(&name).await?;
+    service.buckets.remove(&auth::principal(&request), &name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -152,21 +158,42 @@ impl BucketChange {
         if config.is_listable && config.public.is_empty() {
             return invalid("Only public objects can be listable. Make the bucket or a prefix public first.");
         }
+        if let Some(text) = &self.max_bytes {
+            config.max_bytes = limit(text, text.parse().ok().map(|Size(bytes)| bytes), "max_bytes must be a size such as 10GiB, or none.")?;
+        }
+        if let Some(text) = &self.max_objects {
+            config.max_objects = limit(text, text.parse().ok(), "max_objects must be a whole number, or none.")?;
+        }
         Ok(())
     }
 }
 
-fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketResponse, Error> {
-    Ok(shown(request, service, service.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?))
+/// The quota that a parameter sets. `number` is the parameter's `text`, if it could be parsed.
+fn limit(text: &str, number: Option<u64>, rule: &str) -> Result<Option<u64>, Error> {
+    if number.is_some() || text == "none" { Ok(number) } else { Err(Error::Invalid("bad-settings", rule.to_owned())) }
 }
 
-fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> BucketResponse {
-    BucketResponse {
+fn find(request: &HttpRequest, service: &Service, name: &str) -> Result<BucketResponse, Error> {
+    shown(request, service, service.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?)
+}
+
+fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<BucketResponse, Error> {
+    // The usage reveals something about all objects, so a key that covers only a prefix does not get it.
+    let (principal, rights) = (auth::principal(request), [Right::Read, Right::Create, Right::Admin]);
+    let may_see_usage = rights.into_iter().any(|right| service.allows(&principal, right, Resource::Bucket(&bucket.name)));
+    Ok(BucketResponse {
+        usage: may_see_usage.then(|| usage_of(service, &bucket)).transpose()?,
         url: origin_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
         public: bucket.config.is_public(""),
         listable: bucket.config.is_listable,
         public_prefixes: bucket.config.public.into_iter().filter(|prefix| !prefix.is_empty()).collect(),
         name: bucket.name,
-    }
+    })
+}
+
+fn usage_of(service: &Service, Bucket { name, config, .. }: &Bucket) -> Result<BucketUsageResponse, Error> {
+    let BucketUsage { objects, bytes } = service.store.bucket_usage(service.buckets.owner, name)?;
+    let unfinished_bytes = service.store.unfinished_bytes(name);
+    Ok(BucketUsageResponse { objects, bytes, unfinished_bytes, max_objects: config.max_objects, max_bytes: config.max_bytes })
 }

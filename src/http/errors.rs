@@ -38,7 +38,7 @@ pub(crate) fn problem(error: &Error) -> Problem {
     let problem = match kind {
         K::Invalid | K::InvalidObject(_) | K::InvalidPart | K::Digest | K::IncompleteBody => new(StatusCode::BAD_REQUEST),
         K::Unauthenticated => new(StatusCode::UNAUTHORIZED).header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\""),
-        K::Forbidden => new(StatusCode::FORBIDDEN),
+        K::Forbidden | K::QuotaExceeded => new(StatusCode::FORBIDDEN),
         K::NotFound | K::UnknownBucket | K::UnknownUpload => new(StatusCode::NOT_FOUND),
         K::Timeout => new(StatusCode::REQUEST_TIMEOUT),
         K::Conflict | K::BucketNotEmpty => new(StatusCode::CONFLICT),

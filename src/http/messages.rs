@@ -25,10 +25,10 @@ use gossip_cdn_schema::messages::{AcceptedMessage, HistoryPage, MessageResponse}
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body as Incoming;
 use gossip_cdn_server::timeout::ClientTimeout;
-use gossip_cdn_service::auth::UploadQuota;
 use gossip_cdn_service::media::media_type;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::History;
+use gossip_cdn_store::record_cost;
 use serde::Deserialize;
 
 use crate::auth;
@@ -153,10 +153,9 @@ pub(crate) async fn say(
         return Err(Error::MessageTooLarge.into());
     }
     let client_timeout = service.settings.client_timeout;
-    let mut quota = UploadQuota::of(&auth::principal(&request), &service, 0).await?;
     let incoming = Incoming::new(body, client_timeout);
     let body = match read(incoming.clone(), client_timeout).await {
-        Ok(body) => Body::of(quota.take(body)?),
+        Ok(body) => Body::of(body),
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
     if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
@@ -165,7 +164,7 @@ pub(crate) async fn say(
     if !service.store.has_room(0) {
         return Err(Error::DiskFull.into());
     }
-    quota.charge(&service).await?;
+    service.blobs.quotas.charge(&auth::principal(&request), record_cost(&media_type, None) + body.bytes().len() as u64).await?;
     let said = service.driver.say(Say { channel, media_type, body, wait }).await.map_err(errors::of_message)?;
     let (delivered, order) = match said.standing {
         Standing::Pending => (false, None),

@@ -27,6 +27,7 @@ use crate::model::member::{Member, MemberState};
 use crate::model::record::Record;
 use crate::model::summary::Root;
 use crate::model::time::WallTime;
+use crate::model::vector_clock::VectorClock;
 use crate::model::version::{Payload, VersionId};
 use crate::store::Missing;
 use crate::wire::{Answer, Envelope, Heartbeat, Introduction, Join, Request};
@@ -321,6 +322,8 @@ pub struct Write {
     pub change: Change,
     /// The precondition. If there is one, the history decides the write.
     pub condition: Option<Condition>,
+    /// If set, the write is refused unless this node's record has exactly this clock. No other node is asked.
+    pub expected: Option<VectorClock>,
     /// On how many nodes it must be durable before the reply; at least 1, this one.
     pub copies: usize,
     /// How long to wait for the others.

@@ -120,7 +120,7 @@ impl Call {
         }
         // The node makes this bucket at its first use. At the start it may not have heard yet that the bucket is there.
         if let Some(first) = self.service.settings.bucket.as_deref().filter(|first| bucket.is_none_or(|bucket| bucket == *first)) {
-            Box::pin(self.service.buckets.make(first)).await?;
+            Box::pin(self.service.buckets.make(&Principal::Admin, first)).await?;
         }
         if let Some(id) = self.parameter("uploadId").filter(|_| FORWARDED.contains(&operation)) {
             Box::pin(forward::pass_on(self, id)).await?;

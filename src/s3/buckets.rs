@@ -81,7 +81,7 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
     if is_public {
         call.may(Right::Admin, Resource::Bucket(name))?;
     }
-    if call.service.buckets.make(name).await? && is_public {
+    if call.service.buckets.make(&call.principal(), name).await? && is_public {
         call.set_public(name, true).await?;
     }
     Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
@@ -93,7 +93,7 @@ pub(super) async fn head_bucket(call: &Call, input: dto::HeadBucketInput) -> Ans
 }
 
 pub(super) async fn delete_bucket(call: &Call, input: dto::DeleteBucketInput) -> Answer<dto::DeleteBucketOutput> {
-    call.service.buckets.remove(&input.bucket).await?;
+    call.service.buckets.remove(&call.principal(), &input.bucket).await?;
     Ok(S3Response::new(Default::default()))
 }
 

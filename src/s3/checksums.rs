@@ -10,7 +10,6 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::UploadQuota;
 use s3s::StdError;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Md5};
@@ -125,8 +124,8 @@ pub(super) fn check_content_md5(call: &Call, md5: &str) -> Result<(), ApiError> 
 /// Watches the bytes of an object or a part on their way to the store.
 pub(super) struct Intake<'a> {
     call: &'a Call,
-    quota: UploadQuota,
-    announced: Option<u64>,
+    /// The length that the client declared.
+    pub(super) announced: Option<u64>,
     size: u64,
     md5: Md5,
     checksummer: Checksummer,
@@ -144,14 +143,13 @@ impl<'a> Intake<'a> {
     pub(super) async fn new(call: &'a Call, announced: Option<u64>, algorithm: Option<Algorithm>) -> Result<Self, ApiError> {
         let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
         blobs.check_size(least)?;
-        let quota = UploadQuota::of(&call.principal(), &call.service, least).await?;
         let checksummer = Checksummer::new(Algorithm::of(call)?.or(algorithm));
-        Ok(Self { call, quota, announced, size: 0, md5: Md5::new(), checksummer, _permit: blobs.admit(least).await? })
+        Ok(Self { call, announced, size: 0, md5: Md5::new(), checksummer, _permit: blobs.admit(least).await? })
     }
 
     /// Counts a chunk and passes it on.
     pub(super) fn take(&mut self, chunk: Result<Bytes, ApiError>) -> Result<Bytes, ApiError> {
-        let chunk = self.quota.take(chunk?)?;
+        let chunk = chunk?;
         self.call.buffered.set(0);
         self.size += chunk.len() as u64;
         self.call.service.blobs.check_size(self.size)?;
@@ -160,8 +158,8 @@ impl<'a> Intake<'a> {
         Ok(chunk)
     }
 
-    /// Checks length and checksums, and charges the client's grant. Returns the entity tag and the checksum.
-    pub(super) async fn finish(self) -> Result<Metadata, ApiError> {
+    /// Checks length and checksums. Returns the entity tag and the checksum.
+    pub(super) fn finish(self) -> Result<Metadata, ApiError> {
         let Self { call, size, .. } = self;
         if let Some(announced) = self.announced.filter(|announced| *announced != size) {
             return Err(api_error!(IncompleteBody, "The body has {size} bytes, not the declared {announced}; nothing was written."));
@@ -178,7 +176,6 @@ impl<'a> Intake<'a> {
                 return Err(bad_digest(name));
             }
         }
-        self.quota.charge(&call.service).await?;
         Ok(checksum.into_iter().chain([(TAG.to_owned(), tag)]).collect())
     }
 }

@@ -57,6 +57,7 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::Timeout => (Code::RequestTimeout, StatusCode::BAD_REQUEST),
             K::TooLarge => (Code::EntityTooLarge, StatusCode::BAD_REQUEST),
             K::Unauthenticated | K::Forbidden => (Code::AccessDenied, StatusCode::FORBIDDEN),
+            K::QuotaExceeded => (Code::Custom("QuotaExceeded".into()), StatusCode::FORBIDDEN),
             K::Range(_) => (Code::InvalidRange, StatusCode::RANGE_NOT_SATISFIABLE),
             K::Busy(_) => (Code::SlowDown, StatusCode::SERVICE_UNAVAILABLE),
             K::Unavailable(_) => (Code::ServiceUnavailable, StatusCode::SERVICE_UNAVAILABLE),

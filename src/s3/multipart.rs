@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_service::multipart::{MAX_PARTS, upload_error};
+use gossip_cdn_service::quota::Demand;
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::{S3Response, dto};
 
@@ -22,7 +23,7 @@ pub(super) async fn create_multipart_upload(
         object.system_metadata.insert(KIND.to_owned(), if is_full { FULL } else { COMPOSITE }.to_owned());
         object.system_metadata.insert(algorithm.header().to_owned(), String::new());
     }
-    let id = call.service.multipart.begin(Plan { object, media_type, begun: call.now() }).await?;
+    let id = call.service.multipart.begin(&call.principal(), Plan { object, media_type, begun: call.now() }).await?;
     let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(id.to_string()));
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
         bucket,
@@ -37,18 +38,20 @@ pub(super) async fn create_multipart_upload(
 /// Receives a part and makes it durable. Returns its facts.
 async fn put_part(
     call: &Call,
-    (upload, number): (Multipart, i32),
+    (bucket, upload, number): (&str, Multipart, i32),
     mut intake: Intake<'_>,
     mut chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
 ) -> Result<Metadata, ApiError> {
     let number = number.try_into().ok().filter(|number| (1..=MAX_PARTS).contains(number));
     let number = number.ok_or_else(|| api_error!(InvalidArgument, "Part numbers must be between 1 and {MAX_PARTS}."))?;
+    let (service, author) = (&call.service, call.principal());
+    let mut meter = service.blobs.quotas.meter(&author, intake.announced, || Some(Demand::of_part(bucket, upload.id, number, 0))).await?;
     let mut part = upload.write_part().await.map_err(upload_error)?;
     while let Some(chunk) = chunks.next().await {
-        part = part.write(&intake.take(chunk)?).await.map_err(upload_error)?;
+        part = part.write(&meter.take(intake.take(chunk)?)?).await.map_err(upload_error)?;
     }
-    let system_metadata = intake.finish().await?;
-    part.finish(number, call.now(), system_metadata.clone()).await.map_err(upload_error)?;
+    let system_metadata = intake.finish()?;
+    service.multipart.add_part(&author, (bucket, upload.id, number), part, call.now(), system_metadata.clone()).await?;
     Ok(system_metadata)
 }
 
@@ -56,7 +59,7 @@ pub(super) async fn upload_part(call: &Call, input: dto::UploadPartInput) -> Ans
     let dto::UploadPartInput { bucket, key, upload_id, part_number, body, .. } = input;
     let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
     let intake = Intake::of_body(call, Algorithm::among(&plan.object.system_metadata)).await?;
-    let system_metadata = put_part(call, (upload, part_number), intake, chunks(body)).await?;
+    let system_metadata = put_part(call, (&bucket, upload, part_number), intake, chunks(body)).await?;
     Ok(S3Response::new(with_checksum!(system_metadata, UploadPartOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
 }
 
@@ -75,7 +78,7 @@ pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInpu
     };
     let bytes = read::bytes(call, &found, range.clone()).await?;
     let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.system_metadata)).await?;
-    let system_metadata = put_part(call, (upload, part_number), intake, bytes).await?;
+    let system_metadata = put_part(call, (&bucket, upload, part_number), intake, bytes).await?;
     let result =
         with_checksum!(system_metadata, CopyPartResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()) });
     Ok(S3Response::new(dto::UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }))

@@ -63,8 +63,10 @@ async fn put(
     mut intake: Intake<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
 ) -> Result<Metadata, ApiError> {
-    let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(chunk))).await?;
-    let mut system_metadata = intake.finish().await?;
+    let quotas = &call.service.blobs.quotas;
+    let mut meter = quotas.meter(&call.principal(), intake.announced, || Some(quotas.demand_of(&object))).await?;
+    let stored = call.service.blobs.receive(chunks.map(|chunk| intake.take(meter.take(chunk?).map_err(ApiError::from)))).await?;
+    let mut system_metadata = intake.finish()?;
     system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
     object.system_metadata = system_metadata.clone();
     // A client may have removed the bucket while the bytes arrived.

@@ -18,6 +18,23 @@ pub struct BucketResponse {
     pub public_prefixes: Vec<String>,
     /// Whether everybody may also list the public objects, and download them as a zip archive.
     pub listable: bool,
+    /// What the bucket holds, and its quota. Null unless the client has a right on the whole bucket.
+    pub usage: Option<BucketUsageResponse>,
+}
+
+/// What a bucket holds according to this node, and what it may hold.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct BucketUsageResponse {
+    /// The number of objects.
+    pub objects: u64,
+    /// The bytes of all objects. Each counts with its content, key and headers, plus 512 bytes for its metadata.
+    pub bytes: u64,
+    /// The bytes of the unfinished multipart uploads at this node. They also count towards `max_bytes`.
+    pub unfinished_bytes: u64,
+    /// The quota of objects, or null if there is none.
+    pub max_objects: Option<u64>,
+    /// The quota of bytes, or null if there is none.
+    pub max_bytes: Option<u64>,
 }
 
 /// A page of buckets.

@@ -19,7 +19,6 @@
 //! |---|---|
 //! | `principal`, `credentials` | who sent a request, and how that is verified |
 //! | `keys`, `links` | issuing and revoking access keys and shared links |
-//! | `quota` | limits on the bytes that a key may upload |
 //! | `denial` | the error messages |
 
 mod credentials;
@@ -27,7 +26,6 @@ mod denial;
 mod keys;
 mod links;
 mod principal;
-mod quota;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -38,7 +36,6 @@ pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey}
 pub use self::denial::Denial;
 pub use self::keys::KeyRequest;
 pub use self::principal::{Principal, Shared};
-pub use self::quota::UploadQuota;
 use crate::buckets::BucketConfig;
 use crate::{Error, Service};
 

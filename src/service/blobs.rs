@@ -29,6 +29,7 @@ use tokio::sync::Semaphore;
 pub use self::open::Opened;
 pub use self::put::Arrived;
 pub use self::write::{Condition, Copies};
+use crate::quota::Quotas;
 
 /// The blob operations of a node.
 #[derive(Clone)]
@@ -40,6 +41,8 @@ pub struct Blobs {
     limits: Limits,
     uploads: Arc<Semaphore>,
     creating: create_only::Creating,
+    /// The quotas that writes are checked against.
+    pub quotas: Quotas,
     /// The counters of the traffic.
     pub counts: Arc<Counts>,
 }
@@ -72,6 +75,7 @@ impl Blobs {
     /// Makes the blob operations of a store, whose core is behind `driver`.
     pub fn new(store: Store, driver: Handle, tasks: Tasks, limits: Limits) -> Self {
         Self {
+            quotas: Quotas::new(store.clone(), driver.clone()),
             store,
             driver,
             tasks,

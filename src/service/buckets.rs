@@ -4,15 +4,18 @@
 //! consensus, so these operations can race:
 //!
 //! 1. A bucket exists while it has settings or an object. So if one node removes a bucket while another accepts an
-//!    upload into it, the bucket remains, and is private.
+//!    upload into it, the bucket remains, with the default settings.
 //! 2. If two nodes create the same bucket concurrently, the result is one bucket, because both nodes write the same
 //!    settings object.
-//! 3. A new node may create a bucket before it learns that the bucket already exists. That does not reset the bucket's
-//!    settings: among concurrent versions of the settings, a changed version takes precedence over the defaults.
+//! 3. A new node may create or remove a bucket before it learns of the bucket's settings. That does not reset them:
+//!    among concurrent versions, changed settings take precedence. A node also never overwrites settings that arrived
+//!    after it read them; it reads them again instead.
 //! 4. An object written through this module, as S3 uploads are, is acknowledged only when it is durable on a second
 //!    node, provided that another live node can store it.
 
 mod config;
+
+use std::time::Duration;
 
 use futures_util::future::join;
 use futures_util::stream;
@@ -21,13 +24,25 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, VersionId, WallTime};
-use gossip_cdn_store::{KeyPage, KeyQuery, Store};
+use gossip_cdn_store::{KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
 pub use self::config::BucketConfig;
-use self::config::CREATED;
-use crate::auth::{Principal, Resource};
+pub(crate) use self::config::StoredSettings;
+use crate::auth::{Denial, Principal, Resource};
 use crate::blobs::{Arrived, Blobs, Condition, Copies};
 use crate::{Error, Service};
+
+/// How often a change of the settings is tried while other writes of them get in between.
+const EDIT_TRIES: usize = 500;
+/// The pause between two tries. The other write needs about one fsync to become readable.
+const EDIT_PAUSE: Duration = Duration::from_millis(10);
+
+/// What to do with the record of a bucket's settings.
+enum Edit {
+    Keep,
+    Write(Object),
+    Delete,
+}
 
 /// The buckets of one owner.
 #[derive(Clone)]
@@ -65,8 +80,7 @@ impl Service {
 impl Buckets {
     /// The buckets of the node's own owner.
     pub fn new(store: Store, blobs: Blobs) -> Self {
-        let owner = store.identity().node_credentials.map_or(OwnerId::FOUNDER, |node_credentials| node_credentials.admission.owner());
-        Self { store, blobs, owner }
+        Self { owner: own_owner(&store), store, blobs }
     }
 
     /// The buckets of another owner, which this node can only read.
@@ -92,20 +106,12 @@ impl Buckets {
 
     /// The bucket of that name.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
-        let record = self.store.blob(self.id(name, ""))?.unwrap_or_default();
-        let live = record
-            .versions()
-            .iter()
-            .map_while(|version| Some((version.stamp, &version.content.payload()?.object.as_ref()?.system_metadata)));
-        let Some((stamp, system_metadata)) = live.min_by_key(|(_, system_metadata)| system_metadata.is_empty()) else {
-            return Ok(self.first_stamp(name)?.map(|stamp| Bucket {
-                name: name.to_owned(),
-                created: stamp.wall(),
-                config: BucketConfig::default(),
-            }));
-        };
-        let created = system_metadata.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(stamp.wall(), WallTime).min(stamp.wall());
-        Ok(Some(Bucket { name: name.to_owned(), created, config: BucketConfig::decode(system_metadata) }))
+        self.bucket_with(name, StoredSettings::read(&self.store, self.owner, name)?)
+    }
+
+    fn bucket_with(&self, name: &str, StoredSettings { config, created, .. }: StoredSettings) -> Result<Option<Bucket>, StoreError> {
+        let created = if created.is_some() { created } else { self.first_stamp(name)?.map(|stamp| stamp.wall()) };
+        Ok(created.map(|created| Bucket { name: name.to_owned(), created, config }))
     }
 
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
@@ -113,29 +119,50 @@ impl Buckets {
         self.store.buckets(self.owner, prefix, after, limit)?.iter().filter_map(|name| self.bucket(name).transpose()).collect()
     }
 
-    /// Makes a private bucket, unless it is there. Returns whether it is new.
-    pub async fn make(&self, name: &str) -> Result<bool, Error> {
+    /// Creates a private bucket, unless it exists. Returns whether it is new.
+    pub async fn make(&self, author: &Principal, name: &str) -> Result<bool, Error> {
         if self.bucket(name)?.is_some() {
             return Ok(false);
         }
-        self.write_settings(Object::new(name, "")).await.map(|()| true)
+        self.blobs.quotas.charge(author, RECORD_OVERHEAD + name.len() as u64).await?;
+        let decide = |stored: StoredSettings| {
+            Ok(if stored.created.is_some() {
+                Edit::Keep
+            } else if stored.config == BucketConfig::default() {
+                Edit::Write(Object::new(name, ""))
+            } else {
+                // A node that did not know these settings removed the bucket. Reading takes the earlier of this
+                // creation time and the time of the write.
+                Edit::Write(Object { system_metadata: stored.config.encode(WallTime(u64::MAX)), ..Object::new(name, "") })
+            })
+        };
+        self.edit(name, decide).await
     }
 
-    /// Changes the settings of a bucket. If `change` fails, nothing is written.
-    pub async fn configure(&self, name: &str, change: impl FnOnce(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
-        let Bucket { created, mut config, .. } = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        change(&mut config)?;
-        let settings = Object { system_metadata: config.encode(created), ..Object::new(name, "") };
-        settings.validate().map_err(Error::Object)?;
-        self.write_settings(settings).await
+    /// Changes the settings of a bucket. `change` may run more than once. If it fails, nothing is written.
+    pub async fn configure(&self, name: &str, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
+        let decide = |stored| {
+            let Bucket { created, mut config, .. } = self.bucket_with(name, stored)?.ok_or(Error::UnknownBucket)?;
+            change(&mut config)?;
+            let settings = Object { system_metadata: config.encode(created), ..Object::new(name, "") };
+            settings.validate().map_err(Error::Object)?;
+            Ok(Edit::Write(settings))
+        };
+        self.edit(name, decide).await.map(drop)
     }
 
-    /// Removes an empty bucket.
-    pub async fn remove(&self, name: &str) -> Result<(), Error> {
-        if self.first_stamp(name)?.is_some() {
-            return Err(Error::BucketNotEmpty);
-        }
-        if self.delete(name, "", &Condition::default()).await? { Ok(()) } else { Err(Error::UnknownBucket) }
+    /// Removes an empty bucket. Its settings are removed too, so unless they are the defaults, the author needs the
+    /// admin right.
+    pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
+        let decide = |stored: StoredSettings| {
+            if self.first_stamp(name)?.is_some() {
+                return Err(Error::BucketNotEmpty);
+            }
+            stored.created.ok_or(Error::UnknownBucket)?;
+            let may = stored.config == BucketConfig::default() || author.check(Right::Admin, Resource::Bucket(name)).is_ok();
+            if may { Ok(Edit::Delete) } else { Err(Denial::HasSettings.into()) }
+        };
+        self.edit(name, decide).await.map(drop)
     }
 
     /// Publishes a payload under the key that it names, and waits until it is visible and has its second copy.
@@ -181,13 +208,37 @@ impl Buckets {
         join(self.blobs.make_visible(blob), self.blobs.replicate(blob, version)).await.1
     }
 
+    /// Reads the settings of a bucket and applies what `decide` returns, atomically at this node. Waits until the live
+    /// members know the result. Returns whether anything was written.
+    async fn edit(&self, name: &str, decide: impl Fn(StoredSettings) -> Result<Edit, Error>) -> Result<bool, Error> {
+        let blob = self.id(name, "");
+        for _ in 0..EDIT_TRIES {
+            let stored = StoredSettings::read(&self.store, self.owner, name)?;
+            let unchanged = Condition::unchanged(stored.clock.clone());
+            let written = match decide(stored)? {
+                Edit::Keep => return Ok(false),
+                Edit::Write(settings) => Box::pin(self.write_settings(settings, unchanged)).await,
+                Edit::Delete => self.blobs.delete(blob, &unchanged).await.map(drop),
+            };
+            if !matches!(written, Err(Error::Precondition(_) | Error::Deleted(_))) {
+                written?;
+                self.blobs.make_visible(blob).await;
+                return Ok(true);
+            }
+            tokio::time::sleep(EDIT_PAUSE).await;
+        }
+        Err(Error::Busy(1, "Other requests are changing this bucket at the same time. Try again.".to_owned()))
+    }
+
     /// Settings have no bytes, so every member that serves them has a full copy.
-    async fn write_settings(&self, settings: Object) -> Result<(), Error> {
+    async fn write_settings(&self, settings: Object, condition: Condition) -> Result<(), Error> {
         let stored = self.blobs.receive::<Error>(stream::empty()).await?;
         let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings, Principal::Admin);
-        for written in self.publish(arrived, Condition::default()).await? {
-            self.blobs.make_visible(written.blob).await;
-        }
-        Ok(())
+        self.publish(arrived, condition).await.map(drop)
     }
+}
+
+/// The owner of the node that has this store.
+pub(crate) fn own_owner(store: &Store) -> OwnerId {
+    store.identity().node_credentials.map_or(OwnerId::FOUNDER, |node_credentials| node_credentials.admission.owner())
 }

@@ -96,7 +96,7 @@ pub enum Error {
     Internal(String),
     /// The client may not do that.
     Denied(Denial),
-    /// The client's upload quota does not allow the request. Has the code of the error, and a sentence.
+    /// The quota of a key or a bucket does not allow the request. Has the code of the error, and a sentence.
     Quota(&'static str, String),
     /// The disk has failed.
     Disk(io::Error),
@@ -125,6 +125,8 @@ pub enum ErrorKind {
     Unauthenticated,
     /// The client may not do this.
     Forbidden,
+    /// The quota of a key or a bucket does not allow the write.
+    QuotaExceeded,
     /// The resource does not exist.
     NotFound,
     /// The bucket does not exist.
@@ -210,7 +212,7 @@ impl Error {
             Self::Store(_) => (K::Unavailable(5), "storage", "This node's storage failed and is being reopened; try again later. See /healthz for the reason.".into()),
             Self::Internal(_) => (K::Internal, "internal", "An internal error occurred. For details, search the node's log for the request id.".into()),
             Self::Denied(denial) => denial.describe(),
-            Self::Quota(code, why) => (K::Forbidden, *code, why.clone()),
+            Self::Quota(code, why) => (K::QuotaExceeded, *code, why.clone()),
             Self::Disk(error) if matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)) => {
                 (K::Unavailable(5), "too-many-open-files", "This node has reached the system's limit of open files; try again later.".into())
             }
@@ -270,7 +272,10 @@ impl From<LedgerError> for Error {
             ),
             LedgerError::Spent(left) => Self::Quota(
                 "key-spent",
-                format!("The upload exceeds this key's remaining quota of {left} bytes; nothing was written. Ask for a new key."),
+                format!(
+                    "This write, including its metadata, exceeds the key's remaining quota of {left} bytes; nothing was written. Ask \
+                     for a new key."
+                ),
             ),
             LedgerError::TooManyNodes => Self::Quota(
                 "key-spread",

@@ -5,7 +5,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`auth`] | authentication, authorization and upload quotas |
+//! | [`auth`] | authentication and authorization |
+//! | [`quota`] | limits on what a bucket may hold and a key may write |
 //! | [`read`], [`preconditions`] | finding a version and its bytes; conditional reads |
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
@@ -22,6 +23,7 @@ pub mod multipart;
 pub mod network;
 pub mod objects;
 pub mod preconditions;
+pub mod quota;
 pub mod read;
 mod settings;
 

@@ -7,6 +7,7 @@
 //! 3. Completion is idempotent. The object records the id of its upload, so a retry succeeds as long as that object is
 //!    the current version of its key. The retry still waits for a second node to store a copy, because the first
 //!    request may have ended before the copy was made.
+//! 4. An unfinished upload and its parts count towards the quotas of the bucket and the key.
 //!
 //! An upload that receives no part for a week is removed by [`crate::jobs`].
 
@@ -14,16 +15,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
-use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::{NodeId, Payload, WallTime};
 use gossip_cdn_server::clock;
 use gossip_cdn_server::tasks::Tasks;
-use gossip_cdn_store::{Multipart, Plan, Store};
+use gossip_cdn_store::{Multipart, PartWriter, Plan, Slot, Store};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use uuid::Uuid;
 
 use crate::Error;
+use crate::auth::Principal;
 use crate::blobs::{Arrived, Blobs, Condition};
 use crate::buckets::Buckets;
+use crate::quota::Demand;
 
 /// The highest number of a part, as in S3.
 pub const MAX_PARTS: u16 = 10_000;
@@ -75,15 +78,46 @@ impl MultipartUploads {
     }
 
     /// Begins an upload, durably. Fails if the network has no capacity, or this node has too many unfinished uploads.
-    pub async fn begin(&self, plan: Plan) -> Result<UploadId, Error> {
+    pub async fn begin(&self, author: &Principal, plan: Plan) -> Result<UploadId, Error> {
         self.blobs.check_place(0).await?;
         if self.store.multiparts().await.map_err(upload_error)?.len() >= MAX_UPLOADS {
             return Err(Error::Busy(1, format!("This node has {MAX_UPLOADS} unfinished multipart uploads. Complete or abort some.")));
         }
         let random = clock::entropy().map_err(Error::internal)?;
         let upload = uuid::Builder::from_unix_timestamp_millis(plan.begun.0, &std::array::from_fn(|n| random[n])).into_uuid();
-        self.store.multipart(upload).begin(plan).await.map_err(upload_error)?;
+        // If the bucket has no room for another object, the client should learn that before it sends the parts.
+        drop(self.blobs.quotas.reserve(self.blobs.quotas.demand_of(&plan.object))?);
+        let (demand, files) = (Demand::new(&plan.object.bucket, Slot::Upload(upload), plan.cost()), self.store.multipart(upload));
+        self.within_quotas(author, demand, async move { files.begin(plan).await }).await?;
         Ok(UploadId { upload, node: self.store.identity().id })
+    }
+
+    /// Makes a received part of an upload into `bucket` durable. It replaces an earlier part with that number.
+    pub async fn add_part(
+        &self,
+        author: &Principal,
+        (bucket, upload, number): (&str, Uuid, u16),
+        part: Box<PartWriter>,
+        written: WallTime,
+        metadata: Metadata,
+    ) -> Result<(), Error> {
+        self.within_quotas(author, Demand::of_part(bucket, upload, number, part.size()), part.finish(number, written, metadata)).await
+    }
+
+    /// Runs a write if the quotas allow it. The space stays reserved until it ends, even if the client disconnects.
+    async fn within_quotas(
+        &self,
+        author: &Principal,
+        demand: Demand,
+        write: impl Future<Output = io::Result<()>> + Send + 'static,
+    ) -> Result<(), Error> {
+        let (cost, space) = (demand.bytes(), self.blobs.quotas.reserve(demand)?);
+        self.blobs.quotas.charge(author, cost).await?;
+        let writing = self.tasks.spawn(async move {
+            let _space = space;
+            write.await
+        });
+        writing.await.map_err(|_| Error::Stopped)?.map_err(upload_error)
     }
 
     /// The upload with that id, if it is for that key.
@@ -140,6 +174,11 @@ impl MultipartUploads {
         });
         work.await.map_err(|_| Error::Stopped)?
     }
+}
+
+/// The multipart upload from which a payload was made.
+pub(crate) fn upload_of(payload: &Payload) -> Option<Uuid> {
+    payload.object.as_ref()?.system_metadata.get(UPLOAD)?.parse().ok()
 }
 
 /// Converts an error of the files of a multipart upload.

@@ -33,7 +33,9 @@
 //! | `queries`, `copies` | what the protocol core reads |
 //! | `history` | the message history and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
+//! | `bucket_usage` | the number of objects and bytes in each bucket |
 
+mod bucket_usage;
 mod copies;
 mod database;
 #[cfg(test)]
@@ -64,6 +66,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bucket_usage::Unfinished;
+pub use bucket_usage::{BucketUsage, RECORD_OVERHEAD, Slot, record_cost, version_cost};
 use bytes::Bytes;
 use database::Database;
 pub use database::health::Degraded;
@@ -270,6 +274,7 @@ struct Shared {
     damages: Damages,
     opened: tokio::time::Instant,
     usage: Mutex<Usage>,
+    unfinished: Mutex<Unfinished>,
     /// Commits since the start.
     commits: AtomicU64,
     identity: Mutex<Identity>,

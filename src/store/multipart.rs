@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::Store;
+use super::bucket_usage::{RECORD_OVERHEAD, Unfinished, record_cost};
 use super::folder::{TempFile, make_dir};
 
 /// Bytes that are written or read at once. Clients send some ten parts of each upload at the same time.
@@ -89,16 +90,25 @@ impl Store {
     }
 }
 
+impl Plan {
+    /// The bytes that the upload costs before it has any part.
+    pub fn cost(&self) -> u64 {
+        record_cost(&self.media_type, Some(&self.object))
+    }
+}
+
 impl Multipart {
     /// Begins the upload, durably.
     pub async fn begin(&self, plan: Plan) -> io::Result<()> {
-        let (store, dir) = (self.store.clone(), self.dir());
+        let (store, id, dir) = (self.store.clone(), self.id, self.dir());
         blocking(move || {
             store.shared.require_room(0)?;
             let file = store.shared.folder.temporary()?;
             store.shared.folder.write(&file, 0, &serde_json::to_vec(&plan)?)?;
             make_dir(&dir)?;
-            file.keep(&dir, PLAN)
+            file.keep(&dir, PLAN)?;
+            store.shared.unfinished.lock().begin(id, plan.object.bucket.clone(), plan.cost());
+            Ok(())
         })
         .await
     }
@@ -151,10 +161,23 @@ impl Multipart {
         })
     }
 
+    /// Stops counting the parts in the usage of the bucket, because the completed object counts instead.
+    pub fn mark_completed(&self) {
+        self.store.shared.unfinished.lock().clear(self.id);
+    }
+
     /// Removes the upload and its parts.
     pub async fn remove(&self) -> io::Result<()> {
-        let (store, dir) = (self.store.clone(), self.dir());
-        blocking(move || store.shared.folder.remove_upload(&dir)).await
+        let (store, id, dir) = (self.store.clone(), self.id, self.dir());
+        blocking(move || {
+            let removed = store.shared.folder.remove_upload(&dir);
+            // A removal that fails halfway has already taken the upload away from its clients.
+            if !dir.exists() {
+                store.shared.unfinished.lock().remove(id);
+            }
+            removed
+        })
+        .await
     }
 
     fn dir(&self) -> PathBuf {
@@ -175,6 +198,11 @@ impl PartWriter {
         Ok(self)
     }
 
+    /// The number of bytes written so far.
+    pub fn size(&self) -> u64 {
+        self.hasher.count() + self.collected.len() as u64
+    }
+
     /// Makes the part durable. It replaces an earlier one of that number.
     pub async fn finish(mut self: Box<Self>, number: u16, written: WallTime, system_metadata: BTreeMap<String, String>) -> io::Result<()> {
         blocking(move || {
@@ -182,7 +210,9 @@ impl PartWriter {
             let (size, hash) = (self.hasher.count(), ContentHash(self.hasher.finalize().into()));
             let json = serde_json::to_vec(&StoredPart { number, size, written, system_metadata, hash })?;
             self.file.file.write_all_at(&[&json[..], &(json.len() as u64).to_be_bytes()].concat(), size)?;
-            self.file.keep(&self.upload.dir(), &number.to_string())
+            self.file.keep(&self.upload.dir(), &number.to_string())?;
+            self.upload.store.shared.unfinished.lock().set(self.upload.id, number, size + RECORD_OVERHEAD);
+            Ok(())
         })
         .await
     }
@@ -195,6 +225,21 @@ impl PartWriter {
         self.collected.clear();
         Ok(())
     }
+}
+
+/// Counts the uploads in their folder. A plan or a part that cannot be read is skipped, because no object can be made
+/// from it.
+pub(super) fn count_unfinished(uploads: &Path) -> io::Result<Unfinished> {
+    let mut unfinished = Unfinished::default();
+    for id in names_in::<Uuid>(uploads)? {
+        let dir = uploads.join(id.to_string());
+        let Some(plan) = fs::read(dir.join(PLAN)).ok().and_then(|json| serde_json::from_slice::<Plan>(&json).ok()) else { continue };
+        unfinished.begin(id, plan.object.bucket.clone(), plan.cost());
+        for part in names_in::<u16>(&dir)?.into_iter().filter_map(|number| describe(&dir.join(number.to_string())).ok()) {
+            unfinished.set(id, part.number, part.size + RECORD_OVERHEAD);
+        }
+    }
+    Ok(unfinished)
 }
 
 /// Reads the description at the end of a part's file.

@@ -41,7 +41,7 @@ use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::Committer;
 use super::writer::queue::{Queue, Request};
-use super::{Identity, NewKey, OpenError, Options, Shared, Usage, unless_damaged};
+use super::{Identity, NewKey, OpenError, Options, Shared, Usage, bucket_usage, multipart, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -81,6 +81,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         journal_backlog: bytes.into(),
         is_checkpointing: false.into(),
         usage: Mutex::new(usage.unwrap_or_default()),
+        unfinished: Mutex::new(at(dir, multipart::count_unfinished(&folder.uploads()))?),
         recent,
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),
@@ -210,6 +211,7 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     if !damaged.is_empty() {
         found.repair(db, &damaged)?;
     }
+    bucket_usage::count_if_missing(db, &found.recent.view(|| Ok(db.begin_read()?))?)?;
     Ok(found)
 }
 

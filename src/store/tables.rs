@@ -55,9 +55,12 @@ macro_rules! tables {
             Ok(())
         }
 
-        /// Fails if a table is missing. An empty replacement would hide that its rows are lost.
+        /// Fails if a table is missing. An empty replacement would hide that its rows are lost. Only [`BUCKET_USAGE`]
+        /// may be missing, because it is rebuilt from the records.
         pub(super) fn require_all(transaction: &ReadTransaction) -> Result<(), Error> {
-            $(transaction.open_table($name.definition)?;)*
+            $(if $name.number != BUCKET_USAGE.number {
+                transaction.open_table($name.definition)?;
+            })*
             Ok(())
         }
 
@@ -138,6 +141,8 @@ tables! {
     29 SPARE: &[u8; 32] => u64, "spare_v1";
     /// Objects that wait to be deleted from the remote tier: hash and serial.
     30 DOOMED: &[u8; 40] => (), "doomed_v1";
+    /// The objects and bytes of each bucket, by owner and name: see [`super::bucket_usage`].
+    31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
 }
 
 fn put_into<K: Key, V: Value>(

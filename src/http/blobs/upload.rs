@@ -25,9 +25,10 @@ use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
-use gossip_cdn_service::auth::{Principal, Resource, Shared, UploadQuota};
+use gossip_cdn_service::auth::{Principal, Resource, Shared};
 use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
 use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
+use gossip_cdn_service::quota::UploadMeter;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
@@ -241,16 +242,16 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
 
     let length = content_length(headers).unwrap_or_default();
     service.blobs.check_size(length)?;
-    let mut quota = UploadQuota::of(&author, service, length).await?;
+    let quotas = &service.blobs.quotas;
+    let mut meter = quotas.meter(&author, content_length(headers), || Some(quotas.demand_of(target.object.as_deref()?))).await?;
     let permit = service.blobs.admit(length).await?;
     let client_timeout = service.settings.client_timeout;
     let bytes = body.clone().map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
-    let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
+    let stored = service.blobs.receive(bytes.map(|chunk| meter.take(chunk?))).await?;
     drop(permit);
     check_digest(&expected, stored.sha256)?;
-    quota.charge(service).await?;
     if let Some(object) = &target.object {
-        service.buckets.make(&object.bucket).await?;
+        service.buckets.make(&author, &object.bucket).await?;
     }
     let arrived = Arrived { stored, media_type: detector.media_type(), file_name, object: target.object, is_public, author };
     let written = service.blobs.publish(target.blob, vec![arrived], condition, copies).await?;
@@ -267,18 +268,17 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     let client_timeout = service.settings.client_timeout;
     // The length of a form is more than that of its files.
     let (is_public, author) = (query.is_public(service, None)?, auth::principal(request));
-    let mut quota = UploadQuota::of(&author, service, 0).await?;
+    let mut meter = service.blobs.quotas.meter(&author, None, || None).await?;
     let permit = service.blobs.admit(content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body.clone() } else { body.clone().digested() };
-    let arrived = files(service, Multipart::new(headers, body.clone()), &mut quota, is_public, &author).await?;
+    let arrived = files(service, Multipart::new(headers, body.clone()), &mut meter, is_public, &author).await?;
     body::finish(&mut body, client_timeout).await?;
     body.digest().map_or(Ok(()), |found| check_digest(&expected, found))?;
     drop(permit);
     if arrived.is_empty() {
         return Err(Error::Invalid("no-file", "The form contains no file. At least one part must have a file name.".to_owned()));
     }
-    quota.charge(service).await?;
     let written = service.blobs.publish(None, arrived, condition, copies).await?;
     answer(upload, &written).await
 }
@@ -287,7 +287,7 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
 async fn files(
     service: &Service,
     mut form: Multipart,
-    quota: &mut UploadQuota,
+    meter: &mut UploadMeter,
     is_public: bool,
     author: &Principal,
 ) -> Result<Vec<Arrived>, Error> {
@@ -307,7 +307,7 @@ async fn files(
         let declared = content_type(field.headers())?.filter(|text| essence(text) != BYTES);
         let mut detector = TypeDetector::new(declared, file_name.as_deref())?;
         let bytes = (&mut field).map_err(|error| body::bad_form(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
-        let stored = service.blobs.receive(bytes.map(|chunk| quota.take(chunk?))).await?;
+        let stored = service.blobs.receive(bytes.map(|chunk| meter.take(chunk?))).await?;
         check_digest(&expected, stored.sha256)?;
         arrived.push(Arrived { stored, media_type: detector.media_type(), file_name, object: None, is_public, author: author.clone() });
     }
@@ -335,7 +335,7 @@ async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -
             ));
         }
     }
-    let written = service.blobs.restore(blob, version, &condition, copies).await?;
+    let written = service.blobs.restore(auth::principal(request), blob, version, &condition, copies).await?;
     answer(upload, &[written]).await
 }
 

@@ -78,5 +78,10 @@ pub(crate) fn new_content(write: &Write, before: &Record) -> Result<Content, Wri
         }
     };
     let live = before.winning_hash();
-    if write.condition.as_ref().is_none_or(|condition| condition.holds(live)) { Ok(content) } else { Err(WriteError::Unexpected(live)) }
+    let is_unchanged = write.expected.as_ref().is_none_or(|expected| *expected == before.join());
+    if is_unchanged && write.condition.as_ref().is_none_or(|condition| condition.holds(live)) {
+        Ok(content)
+    } else {
+        Err(WriteError::Unexpected(live))
+    }
 }

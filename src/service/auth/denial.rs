@@ -19,6 +19,8 @@ pub enum Denial {
     Lacks(Right),
     /// The client's key may create objects, and this one exists.
     Exists,
+    /// The client's key may remove the bucket, but not its settings.
+    HasSettings,
     /// The objects are public, but their list is not.
     NotListable,
     /// Only the root key and the admin key may do this.
@@ -69,6 +71,11 @@ impl Denial {
             Self::Exists => {
                 forbidden("exists", "This name is already in use. The key has the create right, but replacing needs the write right.")
             }
+            Self::HasSettings => forbidden(
+                "right",
+                "This bucket has settings, such as a quota or public access, so removing it needs the admin right. Ask for a key that \
+                 has it.",
+            ),
             Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
             Self::NeedsRootKey => forbidden(
                 "right",

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::{BlobId, Payload};
+use gossip_cdn_protocol::{BlobId, Payload, VectorClock};
 use parking_lot::Mutex;
 
 use super::Blobs;
@@ -19,11 +19,16 @@ use crate::auth::{Denial, Principal};
 pub(super) type Creating = Arc<Mutex<BTreeSet<BlobId>>>;
 
 /// Keeps a blob in [`Creating`] until it is dropped.
-pub(super) struct Reservation(Creating, BlobId);
+pub(super) struct Creation {
+    creating: Creating,
+    blob: BlobId,
+    /// The clock of the record that was checked. The write must fail if the record has changed since.
+    pub(super) checked: VectorClock,
+}
 
 impl Blobs {
     /// Refuses a write that would replace a blob, unless its author may do so. Hold the result until the write is done.
-    pub(super) fn check_replacement(&self, author: &Principal, blob: BlobId, new: &Payload) -> Result<Option<Reservation>, Error> {
+    pub(super) fn check_replacement(&self, author: &Principal, blob: BlobId, new: &Payload) -> Result<Option<Creation>, Error> {
         let may_replace = author.issued_key().is_none_or(|key| match &new.object {
             Some(object) => key.scope.allows(Right::Write, &object.bucket, &object.key),
             None => key.scope.allows_everywhere(Right::Write),
@@ -32,10 +37,11 @@ impl Blobs {
             return Ok(None);
         }
         if !self.creating.lock().insert(blob) {
-            return Err(Error::Busy(1, "Another upload with this name is being stored. Try again.".to_owned()));
+            return Err(contended());
         }
-        let reservation = Reservation(Arc::clone(&self.creating), blob);
+        let mut creation = Creation { creating: Arc::clone(&self.creating), blob, checked: VectorClock::default() };
         let record = self.store.blob(blob)?.unwrap_or_default();
+        creation.checked = record.join();
         // System metadata differs between attempts, because it names the multipart upload.
         let plain = |payload: &Payload| {
             let mut plain = payload.clone();
@@ -43,12 +49,17 @@ impl Blobs {
             plain
         };
         let mut held = record.versions().iter().filter_map(|version| version.content.payload());
-        if held.all(|held| plain(held) == plain(new)) { Ok(Some(reservation)) } else { Err(Denial::Exists.into()) }
+        if held.all(|held| plain(held) == plain(new)) { Ok(Some(creation)) } else { Err(Denial::Exists.into()) }
     }
 }
 
-impl Drop for Reservation {
+/// The error for a creation that raced with another write of the same blob.
+pub(super) fn contended() -> Error {
+    Error::Busy(1, "Another upload with this name is being stored. Try again.".to_owned())
+}
+
+impl Drop for Creation {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.creating.lock().remove(&self.blob);
     }
 }

@@ -10,6 +10,7 @@
 //!    aborted upload leaves nothing behind.
 //! 2. Once `publish` has been called, it finishes even if the client disconnects. Only the response is lost.
 //! 3. An upload that is too large, or for which there is no space, is refused as soon as this is known.
+//! 4. `publish` checks the create right and the quotas for all of its payloads before it writes the first one.
 
 use std::sync::Arc;
 
@@ -20,12 +21,15 @@ use gossip_cdn_protocol::io::{Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{BlobId, Payload};
-use gossip_cdn_store::Stored;
+use gossip_cdn_store::{Generation, Pin, Stored, version_cost};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::create_only::{Creation, contended};
 use super::{Blobs, Condition, Copies};
 use crate::Error;
 use crate::auth::Principal;
+use crate::multipart::upload_of;
+use crate::quota::Reservation;
 
 /// How many bytes to receive between two checks of the room.
 const ROOM_STEP: u64 = 64 << 20;
@@ -48,6 +52,15 @@ pub struct Arrived {
     pub is_public: bool,
     /// Who uploaded the payload.
     pub author: Principal,
+}
+
+/// A payload that has passed the checks of rights and quotas.
+struct Cleared {
+    payload: Payload,
+    generation: Generation,
+    pin: Pin,
+    creation: Option<Creation>,
+    _space: Option<Reservation>,
 }
 
 impl Arrived {
@@ -103,7 +116,8 @@ impl Blobs {
         Ok(upload.finish().await.map_err(Error::of_disk)?)
     }
 
-    /// Publishes payloads under `blob`, or each under a new id. The writes run together, so that they share commits.
+    /// Publishes the payloads of one author under `blob`, or each under a new id. The writes run together, so that they
+    /// share commits.
     pub async fn publish(
         &self,
         blob: Option<BlobId>,
@@ -113,17 +127,36 @@ impl Blobs {
     ) -> Result<Vec<Written>, Error> {
         let blobs = self.clone();
         let publishing = async move {
-            let writes = arrived.into_iter().map(|arrived| blobs.put(blob, arrived, &condition, copies));
-            join_all(writes).await.into_iter().collect()
+            let author = arrived.first().map(|arrived| arrived.author.clone()).unwrap_or_default();
+            let cleared = arrived.into_iter().map(|arrived| blobs.clear(blob, arrived)).collect::<Result<Vec<_>, _>>()?;
+            // The key has already paid for a multipart upload, part by part.
+            let unpaid = cleared.iter().map(|cleared| &cleared.payload).filter(|payload| upload_of(payload).is_none());
+            let cost = unpaid.map(version_cost).sum();
+            blobs.quotas.charge(&author, cost).await?;
+            let writes = cleared.into_iter().map(|cleared| blobs.put(blob, cleared, &condition, copies));
+            join_all(writes).await.into_iter().collect::<Result<Vec<_>, Error>>()
         };
         self.tasks.spawn(publishing).await.map_err(|_| Error::Stopped)?
     }
 
-    async fn put(&self, blob: Option<BlobId>, arrived: Arrived, condition: &Condition, copies: Copies) -> Result<Written, Error> {
+    /// Checks that the author may write the payload, and reserves its space in its bucket.
+    fn clear(&self, blob: Option<BlobId>, arrived: Arrived) -> Result<Cleared, Error> {
         let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, file_name, object, is_public, author } = arrived;
         let payload = Payload { hash, sha256, size, media_type, file_name, object, is_public };
-        let _reservation = blob.map(|blob| self.check_replacement(&author, blob, &payload)).transpose()?;
-        let write = Write { blob, change: Change::Put(payload), condition: None, copies: copies.wanted, timeout: copies.timeout };
+        let (creation, _space) = match blob {
+            Some(blob) => {
+                (self.check_replacement(&author, blob, &payload)?, self.quotas.reserve_version(blob, &payload, upload_of(&payload))?)
+            }
+            None => (None, None),
+        };
+        Ok(Cleared { payload, generation, pin, creation, _space })
+    }
+
+    async fn put(&self, blob: Option<BlobId>, cleared: Cleared, condition: &Condition, copies: Copies) -> Result<Written, Error> {
+        let Cleared { payload, generation, pin, creation, _space } = cleared;
+        let (hash, size, completes) = (payload.hash, payload.size, upload_of(&payload));
+        let (change, expected) = (Change::Put(payload), creation.as_ref().map(|creation| creation.checked.clone()));
+        let write = Write { blob, change, condition: None, expected, copies: copies.wanted, timeout: copies.timeout };
         if condition.is_named() {
             // An earlier attempt may have succeeded at a node that is gone. Then these are the only bytes.
             self.store.save_ahead(hash).await?;
@@ -132,10 +165,16 @@ impl Blobs {
         // From here on, only a record can keep the payload.
         drop(pin);
         let written = written.map_err(|error| {
+            if creation.is_some() && !condition.has_rule() && matches!(error, WriteError::Unexpected(_)) {
+                return contended();
+            }
             // The disk may have become full since the upload began.
             let is_full = matches!(error, WriteError::Store(_)) && matches!(self.store.room_for(0), Ok(false));
             if is_full { Error::DiskFull } else { error.into() }
         })?;
+        if let Some(upload) = completes {
+            self.store.multipart(upload).mark_completed();
+        }
         self.counts.uploads.inc();
         self.counts.uploaded_bytes.inc_by(size);
         Ok(written)

@@ -6,11 +6,12 @@ use gossip_cdn_protocol::io::{Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, ContentHash, VersionId};
-use gossip_cdn_store::Generation;
+use gossip_cdn_protocol::{BlobId, ContentHash, VectorClock, VersionId};
+use gossip_cdn_store::{Generation, version_cost};
 
 use super::Blobs;
 use crate::Error;
+use crate::auth::Principal;
 
 /// How often to try to restore a version whose bytes are on their way.
 const RESTORE_TRIES: usize = 5;
@@ -37,13 +38,20 @@ pub struct Condition {
     /// The winner's payload when it was last read.
     seen: Option<ContentHash>,
     rule: Option<condition::Condition>,
+    /// See [`Write::expected`].
+    expected: Option<VectorClock>,
 }
 
 impl Condition {
     /// `holds` judges the winner's payload, which is `None` if the blob is unknown or deleted. `seen` is the winner's
     /// payload as last read; it may be outdated.
     pub fn new(seen: Option<ContentHash>, holds: impl Fn(Option<ContentHash>) -> bool + Send + Sync + 'static) -> Self {
-        Self { seen, rule: Some(condition::Condition::new(holds)) }
+        Self { seen, rule: Some(condition::Condition::new(holds)), expected: None }
+    }
+
+    /// Accepts only a record that still has this clock at this node. This needs no quorum.
+    pub(crate) fn unchanged(clock: VectorClock) -> Self {
+        Self { expected: Some(clock), ..Self::default() }
     }
 
     /// Names the request. All attempts with that name and the same bytes get one answer, at any node, and write at most
@@ -53,6 +61,10 @@ impl Condition {
             rule.name = Some(request.to_owned());
         }
         self
+    }
+
+    pub(super) fn has_rule(&self) -> bool {
+        self.rule.is_some()
     }
 
     pub(super) fn is_named(&self) -> bool {
@@ -73,7 +85,8 @@ impl Blobs {
     /// Writes if the condition holds, which the history decides. See [`gossip_cdn_runtime::driver::Handle::write`] for
     /// `generation`.
     pub(super) async fn write(&self, write: Write, condition: &Condition, generation: Option<Generation>) -> Result<Written, WriteError> {
-        self.driver.write(Write { condition: condition.rule.clone(), ..write }, generation).await
+        let expected = write.expected.or_else(|| condition.expected.clone());
+        self.driver.write(Write { condition: condition.rule.clone(), expected, ..write }, generation).await
     }
 
     /// Waits until the live members serve this node's record of the blob, also in lists, but for a second at most.
@@ -91,17 +104,28 @@ impl Blobs {
 
     /// Writes a tombstone over everything this node has seen of the blob.
     pub async fn delete(&self, blob: BlobId, condition: &Condition) -> Result<Written, Error> {
-        let write = Write { blob: Some(blob), change: Change::Delete, condition: None, copies: 1, timeout: Duration::ZERO };
+        let write = Write { blob: Some(blob), change: Change::Delete, condition: None, expected: None, copies: 1, timeout: Duration::ZERO };
         Ok(self.write(write, condition, None).await?)
     }
 
     /// Writes the bytes, type and name of a live version again, over all others.
-    pub async fn restore(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, Error> {
+    pub async fn restore(
+        &self,
+        author: Principal,
+        blob: BlobId,
+        version: VersionId,
+        condition: &Condition,
+        copies: Copies,
+    ) -> Result<Written, Error> {
         let (blobs, condition) = (self.clone(), condition.clone());
         // The bytes may be cache. The pin keeps them until the new version does, even if the client goes away.
         let restoring = async move {
             let (store, record) = (blobs.store.clone(), blobs.store.blob(blob)?.unwrap_or_default());
-            let hash = record.version(version).and_then(|version| version.content.payload()).map(|payload| payload.hash);
+            let payload = record.version(version).and_then(|version| version.content.payload());
+            let _space = payload.map(|payload| blobs.quotas.reserve_version(blob, payload, None)).transpose()?;
+            // A restore adds a record, but no content.
+            blobs.quotas.charge(&author, payload.map_or(0, |payload| version_cost(payload) - payload.size)).await?;
+            let hash = payload.map(|payload| payload.hash);
             let _pin = tokio::task::spawn_blocking(move || hash.map(|hash| store.pin(hash))).await.map_err(|_| Error::Stopped)?;
             blobs.restore_pinned(blob, version, &condition, copies).await
         };
@@ -110,7 +134,7 @@ impl Blobs {
 
     async fn restore_pinned(&self, blob: BlobId, version: VersionId, condition: &Condition, copies: Copies) -> Result<Written, Error> {
         let change = Change::Restore(version);
-        let write = Write { blob: Some(blob), change, condition: None, copies: copies.wanted, timeout: copies.timeout };
+        let write = Write { blob: Some(blob), change, condition: None, expected: None, copies: copies.wanted, timeout: copies.timeout };
         for _ in 0..RESTORE_TRIES {
             match self.write(write.clone(), condition, None).await {
                 Err(WriteError::NotHere(hash)) => self.fetch(blob, version, hash).await?,

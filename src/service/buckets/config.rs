@@ -2,14 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::{BlobId, StoreError, VectorClock, WallTime};
+use gossip_cdn_store::Store;
 
 /// The entry that says when the bucket was created, in milliseconds since 1970. Only changed settings have it.
-pub(super) const CREATED: &str = "created";
+const CREATED: &str = "created";
 /// The entry that makes the whole bucket public. Followed by a colon and a prefix, it makes that prefix public.
 const PUBLIC: &str = "public";
 /// The entry that allows everybody to list the public objects.
 const LISTABLE: &str = "listable";
+/// The entry with the quota of bytes.
+const MAX_BYTES: &str = "max-bytes";
+/// The entry with the quota of objects.
+const MAX_OBJECTS: &str = "max-objects";
 
 /// The settings of a bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,9 +24,36 @@ pub struct BucketConfig {
     pub public: BTreeSet<String>,
     /// Whether everybody may also list the public objects, and download them as a zip archive.
     pub is_listable: bool,
+    /// The most bytes that the bucket may hold: see [`crate::quota`].
+    pub max_bytes: Option<u64>,
+    /// The most objects that the bucket may hold.
+    pub max_objects: Option<u64>,
     /// Entries that this release does not know. They are written back unchanged, so that a change at an older node
     /// does not erase the settings of a newer one.
     unknown: BTreeMap<String, String>,
+}
+
+/// The record of a bucket's settings, as this node has it.
+pub(crate) struct StoredSettings {
+    /// The settings. They are the defaults if there is no record.
+    pub(crate) config: BucketConfig,
+    /// When the bucket was created; `None` if it never was, or has been removed.
+    pub(super) created: Option<WallTime>,
+    /// The vector clock of the record.
+    pub(super) clock: VectorClock,
+}
+
+impl StoredSettings {
+    /// Reads the settings. Among concurrent versions, changed settings take precedence over defaults and deletes.
+    pub(crate) fn read(store: &Store, owner: OwnerId, bucket: &str) -> Result<Self, StoreError> {
+        let record = store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default();
+        let live = record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.payload()?.object.as_ref()?)));
+        let chosen = live.map(|(written, object)| (written, &object.system_metadata)).min_by_key(|(_, entries)| entries.is_empty());
+        let created = chosen
+            .filter(|_| record.winning_hash().is_some())
+            .map(|(written, entries)| entries.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(written, WallTime).min(written));
+        Ok(Self { config: chosen.map(|(_, entries)| BucketConfig::decode(entries)).unwrap_or_default(), created, clock: record.join() })
+    }
 }
 
 impl BucketConfig {
@@ -39,13 +72,15 @@ impl BucketConfig {
         self.is_listable &= !self.public.is_empty();
     }
 
-    pub(super) fn decode(entries: &BTreeMap<String, String>) -> Self {
+    fn decode(entries: &BTreeMap<String, String>) -> Self {
         let mut config = Self::default();
         for (name, value) in entries {
             match name.split_once(':').unwrap_or((name, "")) {
                 (CREATED, "") => {}
                 (PUBLIC, prefix) => drop(config.public.insert(prefix.to_owned())),
                 (LISTABLE, "") => config.is_listable = true,
+                (MAX_BYTES, "") => config.max_bytes = value.parse().ok(),
+                (MAX_OBJECTS, "") => config.max_objects = value.parse().ok(),
                 _ => drop(config.unknown.insert(name.clone(), value.clone())),
             }
         }
@@ -55,7 +90,9 @@ impl BucketConfig {
     pub(super) fn encode(self, created: WallTime) -> BTreeMap<String, String> {
         let public = self.public.iter().map(|prefix| if prefix.is_empty() { PUBLIC.to_owned() } else { format!("{PUBLIC}:{prefix}") });
         let flags = public.chain(self.is_listable.then(|| LISTABLE.to_owned())).map(|name| (name, String::new()));
-        flags.chain([(CREATED.to_owned(), created.0.to_string())]).chain(self.unknown).collect()
+        let numbers = [(CREATED, Some(created.0)), (MAX_BYTES, self.max_bytes), (MAX_OBJECTS, self.max_objects)];
+        let numbers = numbers.into_iter().filter_map(|(name, number)| Some((name.to_owned(), number?.to_string())));
+        flags.chain(numbers).chain(self.unknown).collect()
     }
 }
 

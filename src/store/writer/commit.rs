@@ -32,6 +32,7 @@ use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::{ContentHash, Persist, Record, Version};
 use redb::Error;
 
+use crate::bucket_usage::UsageChanges;
 use crate::folder::Folder;
 use crate::history::Changing;
 use crate::payloads::damage::Evidence;
@@ -46,6 +47,7 @@ pub(crate) struct Batch<'pins> {
     pins: &'pins Pins,
     /// The counters as they are stored.
     known: Usage,
+    buckets: UsageChanges,
     /// The message history, if it changes.
     history: Option<Changing>,
     /// Payloads that may have lost their last claim.
@@ -93,6 +95,7 @@ impl<'pins> Batch<'pins> {
             rows,
             pins,
             known,
+            buckets: UsageChanges::default(),
             history: None,
             candidates: released,
             newly_kept: Vec::new(),
@@ -173,7 +176,9 @@ impl<'pins> Batch<'pins> {
 
     /// Updates what follows from a record, which was `old` before.
     pub(crate) fn follow(&mut self, key: &KeyBytes, old: Option<&Record>, new: &Record) -> Result<(), Error> {
-        indexes::update(&mut self.rows, tables::key_of(key).blob, old, new, &mut self.outcome.usage);
+        let blob = tables::key_of(key).blob;
+        indexes::update(&mut self.rows, blob, old, new, &mut self.outcome.usage);
+        self.buckets.note(blob, old, new);
         self.claim(key, old.unwrap_or(&Record::default()), new)
     }
 
@@ -427,6 +432,7 @@ impl<'pins> Batch<'pins> {
         if let Some(mut history) = self.history.take() {
             history.close(&mut self.rows)?;
         }
+        self.buckets.apply(&mut self.rows)?;
         if self.outcome.usage != self.known {
             self.rows.insert(tables::META, tables::USAGE, tables::to_json(&[], &self.outcome.usage)?.as_slice());
         }

@@ -87,7 +87,7 @@ impl Wish {
     }
 
     fn of(blob: Option<BlobId>, change: Change, bytes: Option<Bytes>) -> Self {
-        let write = Write { blob, change, condition: None, copies: 1, timeout: Duration::ZERO };
+        let write = Write { blob, change, condition: None, expected: None, copies: 1, timeout: Duration::ZERO };
         Self { write, bytes }
     }
 
