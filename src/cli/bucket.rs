@@ -1,4 +1,4 @@
-//! The `bucket` command: lists, creates and removes buckets, and makes them public or private.
+//! The `bucket` command: lists, creates and removes buckets, makes them public or private, and sets their quotas.
 
 use std::str::FromStr;
 
@@ -6,12 +6,13 @@ use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
+use gossip_cdn_schema::size::Size;
 use serde_json::Value;
 
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
 use super::list::{PAGE, size_of};
-use super::screen::{Screen, entries, printable, table, text_of};
+use super::screen::{Screen, bytes, entries, printable, table, text_of};
 use super::{Connection, Outcome};
 
 /// Arguments of `bucket`.
@@ -78,6 +79,20 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Limit how much a bucket may hold; prints its usage and its quota
+    Quota {
+        /// Bucket name
+        #[arg(value_parser = name)]
+        bucket: String,
+        /// Maximum total size, such as 10GiB, or "none" to remove the limit
+        #[arg(long, value_name = "SIZE", value_parser = |text: &str| limit(text, text.parse().map(|Size(bytes)| bytes)))]
+        bytes: Option<String>,
+        /// Maximum number of objects, or "none" to remove the limit
+        #[arg(long, value_name = "N", value_parser = |text: &str| limit(text, text.parse::<u64>()))]
+        objects: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
+    },
 }
 
 /// A bucket, and a key in it that may be empty.
@@ -111,6 +126,11 @@ impl KeyRef {
 
 fn name(text: &str) -> Result<String, String> {
     Object::new(text, "").validate().map(|()| text.to_owned()).map_err(|bad| bad.to_string())
+}
+
+/// A quota as the node expects it: a number or `none`.
+fn limit(text: &str, number: Result<u64, impl ToString>) -> Result<String, String> {
+    if text == "none" { Ok(text.to_owned()) } else { number.map(|number| number.to_string()).map_err(|why| why.to_string()) }
 }
 
 /// A list of buckets or keys, page by page.
@@ -169,8 +189,30 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
                 screen.note("this node is open, so anyone who can reach it can still read and list the bucket");
             }
         }
+        BucketCommand::Quota { bucket, bytes, objects, connection } => {
+            let path = format!("/-/buckets/{bucket}");
+            let bucket = if bytes.is_none() && objects.is_none() {
+                connection.client().await?.json::<Value>(&format!("{path}?limit=1")).await?["bucket"].take()
+            } else {
+                connection
+                    .admin()
+                    .await?
+                    .change(Method::PATCH, &with_query(&path, &[("max_bytes", bytes), ("max_objects", objects)]))
+                    .await?
+            };
+            screen.line(&usage(&bucket).join(", "))?;
+        }
     }
     Ok(Tally::default())
+}
+
+/// The size of a bucket and its number of objects, each with its quota. Both are empty if the node does not show them.
+fn usage(bucket: &Value) -> [String; 2] {
+    let amount = |name: &str, show: fn(u64) -> String, unit: &str| {
+        let quota = bucket["usage"][format!("max_{name}")].as_u64().map(|most| format!(" of {}", show(most))).unwrap_or_default();
+        bucket["usage"][name].as_u64().map(|used| format!("{}{quota}{unit}", show(used))).unwrap_or_default()
+    };
+    [amount("bytes", bytes, ""), amount("objects", |count| count.to_string(), " objects")]
 }
 
 /// Who may read a bucket, in words.
@@ -186,8 +228,10 @@ fn readers(bucket: &Value, is_locked: bool) -> String {
 
 async fn rows(client: &Client, page: &Value) -> Result<String, CommandError> {
     let is_locked = page["buckets"].is_array() && client.is_locked().await?;
-    let buckets =
-        entries(page, "buckets").map(|bucket| vec![text_of(bucket, "created"), readers(bucket, is_locked), text_of(bucket, "name")]);
+    let buckets = entries(page, "buckets").map(|bucket| {
+        let [size, objects] = usage(bucket);
+        vec![text_of(bucket, "created"), size, objects, readers(bucket, is_locked), text_of(bucket, "name")]
+    });
     let folders = entries(page, "folders").filter_map(Value::as_str).map(|folder| vec![String::new(), "folder".into(), printable(folder)]);
     let objects = entries(page, "objects").map(|object| vec![text_of(object, "created"), size_of(object), text_of(object, "key")]);
     Ok(table(&buckets.chain(folders).chain(objects).collect::<Vec<_>>()))

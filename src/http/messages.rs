@@ -27,8 +27,7 @@ use gossip_cdn_server::body::Body as Incoming;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_service::media::media_type;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_store::History;
-use gossip_cdn_store::record_cost;
+use gossip_cdn_store::{History, record_cost};
 use serde::Deserialize;
 
 use crate::auth;

@@ -153,6 +153,10 @@ impl<'a> Intake<'a> {
         self.call.buffered.set(0);
         self.size += chunk.len() as u64;
         self.call.service.blobs.check_size(self.size)?;
+        // The quotas admitted the upload by its declared length.
+        if let Some(announced) = self.announced.filter(|announced| self.size > *announced) {
+            return Err(api_error!(IncompleteBody, "The body has more than the declared {announced} bytes; nothing was written."));
+        }
         self.md5.update(&chunk);
         self.checksummer.update(&chunk);
         Ok(chunk)

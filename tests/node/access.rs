@@ -7,6 +7,7 @@ pub(crate) mod closed;
 pub(crate) mod keys;
 mod owners;
 mod public_invitation;
+mod quotas;
 mod root_key;
 mod shared_links;
 mod strangers;

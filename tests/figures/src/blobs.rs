@@ -8,6 +8,7 @@ pub(crate) mod lan;
 pub(crate) mod newcomer;
 pub(crate) mod payload;
 pub(crate) mod placement;
+pub(crate) mod quota;
 pub(crate) mod restored;
 pub(crate) mod spread;
 pub(crate) mod start;

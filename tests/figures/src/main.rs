@@ -113,6 +113,15 @@ enum What {
         #[arg(long, default_value_t = 10)]
         times: u64,
     },
+    /// By how much a bucket exceeds its quota when clients write to three locked nodes at once.
+    Quota {
+        /// How many objects of 1 KiB fit into the quota.
+        #[arg(long, default_value_t = 20_000)]
+        objects: usize,
+        /// How many clients write to each node.
+        #[arg(long, default_value_t = 16)]
+        clients: usize,
+    },
     /// A node put back from an old copy of its folder, with and without --restored.
     Restored,
     /// Messages at five nodes, of which two die and come back and one is cut off; then a check of the five histories.
@@ -181,6 +190,7 @@ fn measure(what: What) -> Result<Report, Broken> {
         What::Fill(size) => blobs::placement::fill(size.bytes()),
         What::Drain(size) => blobs::placement::drain(size.bytes()),
         What::Lan { times } => blobs::lan::measure(times),
+        What::Quota { objects, clients } => blobs::quota::measure(objects, clients),
         What::Restored => blobs::restored::measure(),
         What::Chronicle { clients, seconds } => messages::chronicle::measure(clients, Duration::from_secs(seconds)),
         What::Latecomer { messages } => messages::latecomer::measure(messages),

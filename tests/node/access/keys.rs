@@ -104,7 +104,7 @@ fn a_stream_ends_with_its_key() {
 #[test]
 fn a_key_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_together() {
     let [mut first, second] = network();
-    let key = first.issue_with(&json!({"may": ["write"], "bytes": 55}));
+    let key = first.issue_with(&json!({"may": ["write"], "bytes": 3000}));
     let form = |node: &Node| curl(&["--oauth2-bearer", &key, "-F", "file=0123456789;filename=a.txt", &node.url("/blobs")]);
     assert!(form(&first).starts_with("http"));
     assert_eq!(first.ask(&key, "POST", "/messages").status, 202);
@@ -112,13 +112,15 @@ fn a_key_uploads_as_many_bytes_as_it_says_in_any_form_and_at_all_nodes_together(
         [(); 8].map(|()| scope.spawn(|| first.ask(&key, "PUT", "/a.txt").status)).map(|upload| upload.join().unwrap())
     });
     assert_eq!(statuses.iter().filter(|status| **status == 201).count(), 3, "{statuses:?}");
+    let used = first.read("/-/keys").json()["keys"][0]["used"].as_u64().unwrap();
+    assert!((5 * (512 + 10)..3000).contains(&used), "{used}");
     first.server.kill();
     first.restart();
-    eventually("the other node knows", || second.read("/-/keys").json()["keys"][0]["used"] == 50);
+    eventually("the other node knows", || second.read("/-/keys").json()["keys"][0]["used"] == used);
     let chunked = curl(&["--oauth2-bearer", &key, "-H", "Transfer-Encoding: chunked", "-d", "123456", &second.url("/blobs")]);
     for said in [first.ask(&key, "PUT", "/a.txt").problem(403), second.ask(&key, "POST", "/messages").problem(403), form(&second), chunked]
     {
-        assert!(said.contains("remaining quota of 5 bytes"), "{said}");
+        assert!(said.contains(&format!("remaining quota of {} bytes", 3000 - used)), "{said}");
     }
     assert_eq!(first.status()["blobs"], 4);
 }

@@ -66,7 +66,8 @@ impl Client {
         self.call("POST", path, "Content-Type: application/json\r\n", body)
     }
 
-    fn call(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<Answer> {
+    /// Like [`Self::send`], with more header lines. Each ends in CRLF.
+    pub(crate) fn call(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<Answer> {
         self.request.clear();
         let (host, length) = (&self.authority, body.len());
         write!(self.request, "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n")?;
