@@ -142,7 +142,7 @@ impl Paths {
     }
 
     fn load(&self, how: &Bytes, seconds: u64, base: &str) -> Result<f64, Failed> {
-        let load = Load { connections: how.connections, seconds, script: None };
+        let load = Load { connections: how.connections, seconds, authorization: None, script: None };
         match self {
             Self::One(path) => load.give(&format!("{base}{path}")),
             Self::Listed(list) => {
@@ -157,7 +157,8 @@ impl Paths {
 fn upload(node: &Served, nginx: &Nginx, size: u64, number: usize) -> Result<(String, String), Failed> {
     go_on()?;
     let bytes = noise(size, number);
-    let answer = send("PUT", &format!("{}/{number}", node.server.url), &[], Some(&bytes));
+    let key = node.authorization.as_deref().map(|value| ("authorization", value));
+    let answer = send("PUT", &format!("{}/{number}", node.server.url), key.as_slice(), Some(&bytes));
     let link = answer.text();
     let path = link.trim().strip_prefix(&node.server.url).filter(|_| answer.status == 201);
     let path = path.ok_or_else(|| Failed(format!("an upload was answered with {}: {link}", answer.status)))?;
@@ -180,7 +181,7 @@ impl GetLarge {
         fill(&file, size)?;
         // The test chooses the path, so that it does not have to read the answer.
         let path = "/blobs/00000000-0000-4000-8000-000000000001".to_owned();
-        plain::put(node.server.authority(), &path, &file)?;
+        plain::put(&node, &path, &file)?;
         Ok(Self { node, nginx, path, size })
     }
 
@@ -223,30 +224,30 @@ fn fill(file: &Path, size: u64) -> io::Result<()> {
 fn puts(folder: &Path, how: &Bytes, size: u64, garage: bool) -> Result<Measured, Failed> {
     let script = folder.join("put.lua");
     fs::write(&script, include_str!("put.lua"))?;
-    let put = |authority: &str, turn: usize, signed: Option<&Path>| {
+    let put = |authority: &str, turn: usize, authorization: Option<&str>, signed: Option<&Path>| {
         let signed = signed.map(|signed| signed.display().to_string());
         let arguments: Vec<_> = [size.to_string(), turn.to_string()].into_iter().chain(signed).collect();
-        let load = Load { connections: how.connections, seconds: how.seconds, script: Some((&script, &arguments)) };
+        let load = Load { connections: how.connections, seconds: how.seconds, authorization, script: Some((&script, &arguments)) };
         load.give(&format!("http://{authority}/"))
     };
     let mut memory = 0;
     let ours = |turn| {
         let folder = Turn::new(folder, size)?;
         let node = Served::start(&folder.path, how.node, None)?;
-        let rate = put(node.server.authority(), turn, None)?;
+        let rate = put(node.server.authority(), turn, node.authorization.as_deref(), None)?;
         memory = memory.max(node.peak()?);
         Ok(rate)
     };
     let of_nginx = |turn| {
         let folder = Turn::new(folder, size)?;
         let nginx = Nginx::start(&folder.path, None)?;
-        put(&nginx.authority, turn, None)
+        put(&nginx.authority, turn, None, None)
     };
     let of_garage = |turn| {
         let folder = Turn::new(folder, size)?;
         let (garage, signed) = (Garage::start(&folder.path)?, folder.path.join("signed"));
         garage.sign(&signed, how.seconds)?;
-        put(&garage.authority, turn, Some(&signed))
+        put(&garage.authority, turn, None, Some(&signed))
     };
     let mut garages = Vec::new();
     let theirs = |turn| {
@@ -287,7 +288,7 @@ fn put_large(folder: &Path, how: &Bytes, size: u64) -> Result<Measured, Failed> 
         rustix::fs::syncfs(File::open(folder)?)?;
         let folder = TempDir::new_in(folder)?;
         let node = Served::start(folder.path(), how.node, None)?;
-        let rate = plain::put(node.server.authority(), "/large", &file)?;
+        let rate = plain::put(&node, "/large", &file)?;
         memory = memory.max(node.peak()?);
         Ok(rate)
     };

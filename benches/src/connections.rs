@@ -88,8 +88,8 @@ pub(crate) fn measure(how: &Connections) -> Result<(), Failed> {
     let node = Served::start(folder.path(), how.node, None)?;
     let large = folder.path().join("large");
     fs::File::create(&large)?.set_len(LARGE)?;
-    plain::put(node.server.authority(), SLOWLY, &large)?;
-    let others = Others::new(node.server.authority())?;
+    plain::put(&node, SLOWLY, &large)?;
+    let others = Others::new(&node)?;
     let (files, memory) = (node.open_files()?, node.resident()?);
     let mut rounds = Vec::new();
     for number in 1..=how.rounds.max(1) {
@@ -105,7 +105,7 @@ fn round(how: &Connections, node: &Served, others: &Others, files_before: usize)
     let authority = node.server.authority();
     let before = others.wait(Duration::from_secs(how.seconds), || Ok(()))?;
     let mut held = Held::start(authority, how.idle)?;
-    let mut slow = Slow::start(authority, SLOWLY, how.slow)?;
+    let mut slow = Slow::start(node, SLOWLY, how.slow)?;
     let waits = others.wait(Duration::from_secs(how.seconds), || slow.go_on())?;
     let (files, memory) = (node.open_files()?, node.resident()?);
     while !slow.are_cut() {
@@ -277,12 +277,12 @@ impl Others {
     const PATH: &str = "/blobs/00000000-0000-4000-8000-000000000002";
     const CLIENTS: usize = 4;
 
-    fn new(authority: &str) -> Result<Self, Failed> {
+    fn new(node: &Served) -> Result<Self, Failed> {
         let folder = TempDir::new()?;
         let small = folder.path().join("small");
         fs::write(&small, [7; 1024])?;
-        plain::put(authority, Self::PATH, &small)?;
-        Ok(Self { authority: authority.to_owned() })
+        plain::put(node, Self::PATH, &small)?;
+        Ok(Self { authority: node.server.authority().to_owned() })
     }
 
     /// How long these clients wait for their answers. They ask for `length`, while `meanwhile` runs again and again.
@@ -341,14 +341,14 @@ struct Slow {
 }
 
 impl Slow {
-    fn start(authority: &str, path: &str, count: usize) -> Result<Self, Failed> {
-        let begin = Instant::now();
+    fn start(node: &Served, path: &str, count: usize) -> Result<Self, Failed> {
+        let (authority, begin) = (node.server.authority(), Instant::now());
         let laggard = |reads| {
             let mut stream = TcpStream::connect(authority)?;
             if reads {
                 write!(stream, "GET {path} HTTP/1.1\r\nHost: {authority}\r\n\r\n")?;
             } else {
-                write!(stream, "PUT /slow HTTP/1.1\r\nHost: {authority}\r\nContent-Length: {LARGE}\r\n\r\n")?;
+                write!(stream, "{}\r\n", node.upload_head("/slow", LARGE))?;
             }
             stream.set_nonblocking(true)?;
             Ok(Laggard { stream, reads, cut: None })

@@ -15,6 +15,8 @@ pub(crate) const THREADS: usize = 2;
 pub(crate) struct Load<'a> {
     pub(crate) connections: usize,
     pub(crate) seconds: u64,
+    /// The value of the Authorization header, if the requests need one.
+    pub(crate) authorization: Option<&'a str>,
     /// A script of wrk, and its arguments.
     pub(crate) script: Option<(&'a Path, &'a [String])>,
 }
@@ -28,6 +30,9 @@ impl Load<'_> {
         command.args(["-t", &threads, "-c", &connections, "-d", &format!("{}s", self.seconds), "--timeout", "30s"]);
         if let Some((script, _)) = self.script {
             command.arg("-s").arg(script);
+        }
+        if let Some(value) = self.authorization {
+            command.args(["-H", &format!("Authorization: {value}")]);
         }
         command.arg(url);
         if let Some((_, arguments)) = self.script {

@@ -91,12 +91,12 @@ fn at_once(how: &Memory) -> Result<(u64, u64), Failed> {
     let folder = TempDir::new_in(&how.data)?;
     let node = Served::start(folder.path(), how.node, None)?;
     let idle = node.resident()?;
-    let (authority, size) = (node.server.authority(), how.each * GIB);
-    plain::put_made(authority, &path(0), size, 0)?;
+    let (node, authority, size) = (&node, node.server.authority(), how.each * GIB);
+    plain::put_made(node, &path(0), size, 0)?;
     node.forget_peak()?;
     remark(&format!("{} uploads and as many downloads begin", how.many));
     scope(|scope| {
-        let uploads = (1..=how.many).map(|number| scope.spawn(move || plain::put_made(authority, &path(number), size, number)));
+        let uploads = (1..=how.many).map(|number| scope.spawn(move || plain::put_made(node, &path(number), size, number)));
         let downloads = (1..=how.many).map(|_| scope.spawn(|| plain::get(authority, &path(0), size)));
         let all: Vec<_> = uploads.collect::<Vec<_>>().into_iter().chain(downloads.collect::<Vec<_>>()).collect();
         all.into_iter().try_for_each(|one| ended(one).map(drop))
@@ -131,7 +131,7 @@ fn course(how: &Memory) -> Result<Course, Failed> {
     let over = AtomicBool::new(false);
     scope(|scope| {
         let upload = scope.spawn(|| {
-            let uploaded = plain::put_made(node.server.authority(), &path(1), how.long * GIB, 1);
+            let uploaded = plain::put_made(&node, &path(1), how.long * GIB, 1);
             over.store(true, Ordering::Relaxed);
             uploaded
         });

@@ -2,9 +2,8 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::Command;
 
-use gossip_cdn_cluster::{Server, node_binary};
+use gossip_cdn_cluster::{ROOT, Server, node_command, root_key_variables};
 
 use crate::table::Failed;
 use crate::tls::Certificate;
@@ -12,7 +11,7 @@ use crate::tls::Certificate;
 /// The kind of node that is measured.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Kind {
-    /// Runs the node as the founder of a closed network.
+    /// Runs a locked node. Uploads send its root key, and the blobs are public.
     #[arg(long)]
     pub(crate) closed: bool,
 }
@@ -20,6 +19,8 @@ pub(crate) struct Kind {
 /// A running node.
 pub(crate) struct Served {
     pub(crate) server: Server,
+    /// The value of the Authorization header for uploads, if the node is locked.
+    pub(crate) authorization: Option<String>,
 }
 
 impl Served {
@@ -27,14 +28,22 @@ impl Served {
     /// asks no bootstrap node.
     pub(crate) fn start(folder: &Path, kind: Kind, certificate: Option<&Certificate>) -> Result<Self, Failed> {
         fs::create_dir_all(folder)?;
-        let mut command = Command::new(node_binary());
+        let mut command = node_command();
         command.args(["node", "--listen", "127.0.0.1:0", "--no-bootstrap", "--data"]).arg(folder.join("data"));
-        command.args(kind.closed.then_some("--closed"));
+        if kind.closed {
+            command.args(["--closed", "--public-blobs"]).envs(root_key_variables(ROOT));
+        }
         if let Some(Certificate { chain, key }) = certificate {
             command.arg("--tls-cert").arg(chain).arg("--tls-key").arg(key);
         }
-        command.env_remove("RUST_LOG").env_remove("GOSSIP_CDN_LOG").stderr(File::create(folder.join("log"))?);
-        Ok(Self { server: Server::start(&mut command) })
+        command.env_remove("RUST_LOG").stderr(File::create(folder.join("log"))?);
+        Ok(Self { server: Server::start(&mut command), authorization: kind.closed.then(|| format!("Bearer {ROOT}")) })
+    }
+
+    /// The request line and the headers of an upload, without the empty line that ends them.
+    pub(crate) fn upload_head(&self, path: &str, size: u64) -> String {
+        let key = self.authorization.as_ref().map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default();
+        format!("PUT {path} HTTP/1.1\r\nHost: {}\r\n{key}Content-Length: {size}\r\n", self.server.authority())
     }
 
     /// Resets its peak memory.
