@@ -1,6 +1,6 @@
 //! Tests the root key in a node's environment, and that only the admin key gets the owner key.
 
-use gossip_cdn_cluster::{Node, ROOT, Start, eventually, root_key_variables, send};
+use gossip_cdn_cluster::{Node, ROOT, Start, eventually, key_id, root_key_variables, send};
 
 /// The key `admin:long-secret` as user and password.
 const BASIC: (&str, &str) = ("authorization", "Basic YWRtaW46bG9uZy1zZWNyZXQ=");
@@ -54,7 +54,7 @@ fn nothing_that_another_node_knows_gets_the_owner_key() {
     stolen.server.kill();
     stolen.restart_with_variables(root_key_variables(ROOT));
     for key in [&founder, &stolen].map(|node| node.issue(&["admin"])) {
-        eventually("both nodes know the key", || [&founder, &stolen].iter().all(|node| node.read("/-/keys").text().contains(&key[..20])));
+        eventually("both nodes know the key", || [&founder, &stolen].iter().all(|node| node.read("/-/keys").text().contains(key_id(&key))));
         assert_eq!([&founder, &stolen].map(|node| node.ask(&key, "PUT", "/a.txt").status), [201; 2]);
         assert!(founder.ask(&key, "POST", "/key/backup").problem(403).contains("admin key"));
         for path in ["/invitations".to_owned(), format!("/members/{}/expel", stolen.id())] {

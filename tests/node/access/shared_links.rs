@@ -39,10 +39,11 @@ fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
 
     let token = token_of(&link);
     let altered = (0..token.len()).step_by(4).map(|at| {
-        let letter = if token[at..].starts_with('A') { 'B' } else { 'A' };
-        format!("{blob}?share={}{letter}{}", &token[..at], &token[at + 1..])
+        let mut letters: Vec<char> = token.chars().collect();
+        letters[at] = if letters[at] == 'A' { 'B' } else { 'A' };
+        format!("{blob}?share={}", String::from_iter(letters))
     });
-    for changed in altered.chain([link.replace(&blob, &other), link[..link.len() - 1].to_owned()]) {
+    for changed in altered.chain([link.replace(&blob, &other), link.split_at(link.len() - 1).0.to_owned()]) {
         assert!(second.get(&changed).problem(403).contains("This link"), "{changed}");
     }
     for closed in [blob.clone(), blob.replace("blobs", "%62lobs"), link.replace("a.bin", "holders"), format!("/blobs?share={token}")] {
