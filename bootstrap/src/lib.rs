@@ -164,7 +164,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
             .wrap(from_fn(guard::keep_out))
             .wrap(from_fn(request::observe))
     };
-    let settings = serve::Settings { workers: Some(2), drain: Duration::from_secs(2), tls: None };
+    let settings = serve::Settings { workers: Some(2), drain: Duration::from_secs(2), ..serve::Settings::default() };
     let server = serve::serve(listener, settings, app, |_, _| ())?;
     let handle = server.handle();
     let sweep = sweep(Arc::clone(&network));

@@ -32,7 +32,9 @@ use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
+use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
+use gossip_cdn_service::auth::FAILED_LOGINS;
 use gossip_cdn_service::auth::{DEMO_SECRET, RootKey};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 pub use lan::LanSetting;
@@ -55,6 +57,10 @@ const MAX_UPLOADS: usize = 256;
 /// Each upload uses a connection and perhaps an open file. With more of them, the process runs out of descriptors
 /// first.
 const MAX_UPLOADS_MOST: usize = 10_000;
+/// The default limit of a locked node. Half of them may be idle, which takes less than 100 MiB.
+const MAX_CONNECTIONS: usize = 8192;
+const MAX_CONNECTIONS_LEAST: usize = 16;
+const MAX_CONNECTIONS_MOST: usize = 1 << 24;
 /// Default memory for the database's pages: enough for the upper levels of its trees at a million records.
 const CACHE: Size = Size(64 << 20);
 const CACHE_LEAST: Size = Size(1 << 20);
@@ -130,6 +136,12 @@ pub struct NodeConfig {
     pub max_blob: u64,
     /// Most uploads at the same time.
     pub max_uploads: usize,
+    /// Most connections, if the operator has chosen a number.
+    pub max_connections: Option<usize>,
+    /// How many logins of one address may fail in a minute; 0 for no limit.
+    pub failed_logins: u32,
+    /// The proxies that may name a client's address.
+    pub trusted_proxies: TrustedProxies,
     /// How long to wait for clients.
     pub client_timeout: ClientTimeout,
     /// Disk space kept free.
@@ -212,6 +224,13 @@ impl NodeConfig {
             new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
+            max_connections: flags
+                .max_connections
+                .or(file.max_connections)
+                .map(|most| within("--max-connections", most, MAX_CONNECTIONS_LEAST, MAX_CONNECTIONS_MOST))
+                .transpose()?,
+            failed_logins: flags.failed_logins.or(file.failed_logins).unwrap_or(FAILED_LOGINS),
+            trusted_proxies: trusted_proxies(&stronger(flags.trusted_proxy, file.trusted_proxy))?,
             client_timeout: ClientTimeout {
                 idle: Duration::from_secs(within("--client-idle", client_idle, 1, CLIENT_IDLE_MOST)?),
                 rate: within("--client-rate", client_rate, Size(0), CLIENT_RATE_MOST)?.0,
@@ -296,6 +315,8 @@ impl NodeConfig {
             cluster: self.cluster.clone(),
             limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
             admin_key,
+            max_requests: self.max_connections.or_else(|| closed.then(default_max_connections)).map(|most| most / 2),
+            failed_logins: self.failed_logins,
             is_locked: closed,
             public_blobs: self.public_blobs,
             root_key: self.root_key.clone(),
@@ -305,6 +326,17 @@ impl NodeConfig {
             sites: self.sites.clone(),
         }
     }
+}
+
+/// Leaves half of the file descriptors for the files that connections read and write.
+fn default_max_connections() -> usize {
+    let half = crate::open_files::limit().and_then(|limit| usize::try_from(limit / 2).ok());
+    half.map_or(MAX_CONNECTIONS, |half| half.clamp(MAX_CONNECTIONS_LEAST, MAX_CONNECTIONS))
+}
+
+fn trusted_proxies(ranges: &[String]) -> Result<TrustedProxies, ConfigError> {
+    let parse = |range: &String| range.parse().map_err(|why| ConfigError(format!("--trusted-proxy {range:?} is not valid: {why}")));
+    ranges.iter().map(parse).collect::<Result<_, _>>().map(TrustedProxies)
 }
 
 /// A bootstrap node, and the log of its process.
@@ -493,7 +525,7 @@ mod tests {
     #[test]
     fn every_key_of_the_file_is_a_flag() {
         let toml = "listen = \"127.0.0.1:1\"\ndata = \"d\"\nbootstrap = [\"http://b:1/\"]\nno_bootstrap = false\nadvertise = \"http://a:1\"\npublic_url = \"https://p\"\n\
-                    cluster = \"c\"\nclosed = true\ntls_cert = \"c\"\ntls_key = \"k\"\nlan = true\nfound = true\nvoters = 3\nhost = [\"h\"]\nallow_origin = [\"https://o\"]\nmax_blob = 1\nmax_uploads = 1\nclient_idle = 5\nclient_rate = 0\nreserve = 0\nscrub_interval = \"7d\"\nscrub_rate = \"1MiB\"\ncache = \"1MiB\"\n\
+                    cluster = \"c\"\nclosed = true\ntls_cert = \"c\"\ntls_key = \"k\"\nlan = true\nfound = true\nvoters = 3\nhost = [\"h\"]\nallow_origin = [\"https://o\"]\nmax_blob = 1\nmax_uploads = 1\nmax_connections = 16\nfailed_logins = 0\ntrusted_proxy = [\"::1\"]\nclient_idle = 5\nclient_rate = 0\nreserve = 0\nscrub_interval = \"7d\"\nscrub_rate = \"1MiB\"\ncache = \"1MiB\"\n\
                     workers = 1\nlog_format = \"pretty\"\nlog = \"warn\"\n";
         let config = with_file(toml, "").unwrap();
         assert_eq!(config.bootstrap, ["http://b:1"]);
@@ -528,6 +560,8 @@ mod tests {
             ("--max-blob 2PiB", "--max-blob"),
             ("--max-uploads 0", "--max-uploads"),
             ("--client-idle 0", "--client-idle"),
+            ("--max-connections 1", "--max-connections"),
+            ("--trusted-proxy proxy", "--trusted-proxy"),
             ("--client-rate 1GiB", "--client-rate"),
             ("--cache 1", "--cache"),
             ("--workers 1000", "--workers"),

@@ -44,6 +44,7 @@ use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
+use gossip_cdn_service::multipart::MultipartUploads;
 use gossip_cdn_service::{Service, Settings, jobs};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
 use rustls::ServerConfig;
@@ -267,8 +268,6 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     spawn_on(&arbiters[0].handle(), move || transfer_worker.run());
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
-    let swept = store.clone();
-    spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(swept, wall));
     let core = node::Config {
         bootstraps: if config.bootstrap_unsaid && store.identity().node_credentials.is_some() { vec![] } else { config.bootstrap.clone() },
         cluster: config.cluster.clone(),
@@ -285,7 +284,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
     let settings = config.http_settings(&advertised, store.identity().node_credentials.is_some(), admin_key(&dir, &store.identity()));
-    let (server, streams) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
+    let (server, streams, uploads) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
+    spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(uploads, wall));
     if let Some(renewer) = renewer {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
     }
@@ -427,11 +427,12 @@ fn serve(
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
-) -> Result<(ServerHandle, Streams), StartError> {
+) -> Result<(ServerHandle, Streams, MultipartUploads), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
-    let advertised = settings.address.clone();
+    let (advertised, max_waiting) = (settings.address.clone(), settings.max_requests);
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
+    let (uploads, proxies) = (service().multipart, config.trusted_proxies.clone());
     let state = Data::new(http::State::new(scrub));
     let peers = Data::new(PeerContext::new(store.clone(), driver.clone(), config.cluster.clone(), Arc::clone(&state.strangers), tasks));
     let streams = state.streams.clone();
@@ -451,6 +452,7 @@ fn serve(
             .app_data(Data::new(service()))
             .app_data(Data::new(ready.clone()))
             .app_data(guards.clone())
+            .app_data(proxies.clone())
             .app_data(state.clone())
             .configure(|config| gossip::configure(config, peers))
             .configure(http::configure)
@@ -458,7 +460,7 @@ fn serve(
             .wrap(from_fn(router::route))
             .wrap(from_fn(request::observe))
     };
-    let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls) };
+    let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls), max_waiting };
     let on_connect = http::on_connect(config.client_timeout.idle);
     let server = serve::serve(listener, settings, app, move |connection, data| {
         on_connect(connection, data);
@@ -466,7 +468,7 @@ fn serve(
     })?;
     let handle = server.handle();
     actix_rt::spawn(server);
-    Ok((handle, streams))
+    Ok((handle, streams, uploads))
 }
 
 /// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes

@@ -21,6 +21,11 @@ pub(super) fn raise() -> Option<u64> {
     }
 }
 
+/// The current limit; `None` if there is none.
+pub(super) fn limit() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! Connects the HTTP routes to [`gossip_cdn_service::auth`].
 //!
-//! 1. [`admit`] runs before every route. It parses the path once, and finds out who sent the request.
+//! 1. [`admit`] runs before every route. It parses the path once, finds out who sent the request, and
+//!    charges it to that client's share of the requests in progress.
 //! 2. Every route declares the right that it needs with an extractor from [`may`], as its first argument. The extractor
 //!    authorizes the request before its body is read, and gives the route the parsed resource.
 //! 3. The check fails closed. If a route succeeds although no extractor has authorized the request, [`finish`] replaces
@@ -18,8 +19,9 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::link;
+use gossip_cdn_protocol::model::grant::link::{self, LinkToken};
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
 use gossip_cdn_service::{Error, Service};
@@ -49,11 +51,16 @@ pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<
     let resource = key.as_ref().map(KeyPath::resource).or(blob.map(Resource::Blob));
     let principal =
         if service.settings.is_locked { Box::pin(authenticate(request, service, resource)).await? } else { Principal::Everybody };
+    let link = link_token(request).and_then(|token| token.parse::<LinkToken>().ok()).map(|token| token.claims.creator);
+    request::identify(request, service.identify(&principal, link, request::sender_of(request).address));
     let path = request.match_info().as_str();
     if resource.is_none() && (OPEN.contains(&path) || OPEN_BELOW.iter().any(|start| path.starts_with(start))) {
         allow(request, Exposure::Public);
-    } else if !request.method().is_safe() {
-        principal.require_key()?;
+    } else {
+        if !request.method().is_safe() {
+            principal.require_key()?;
+        }
+        request::hold(request, service.pools.admit_request(request::client_of(request))?);
     }
     let mut extensions = request.extensions_mut();
     extensions.insert(principal);
@@ -64,7 +71,15 @@ pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<
 
 /// Checks that the client has the right on the resource, and notes who else may see the response.
 pub(crate) fn check(request: &HttpRequest, right: Right, resource: Resource<'_>) -> Result<(), Error> {
+    if right == Right::Admin && !request.method().is_safe() {
+        audit(request, if matches!(resource, Resource::OwnerKey) { Action::OwnerKey } else { Action::Admin });
+    }
     service_of(request)?.authorize(&principal(request), right, resource).map(|exposure| allow(request, exposure))
+}
+
+/// Records the request in the audit log.
+pub(crate) fn audit(request: &HttpRequest, action: Action) {
+    request::note(request, |details| details.action = Some(action));
 }
 
 /// Notes that the request is authorized. After several checks, the strictest exposure applies.
@@ -112,13 +127,20 @@ pub(crate) fn link_query(request: &HttpRequest) -> Option<String> {
 
 /// Finds out who sent a request to a locked node. A shared link counts if the client has no key that opens its target.
 async fn authenticate(request: &HttpRequest, service: &Service, resource: Option<Resource<'_>>) -> Result<Principal, Error> {
+    let sender = request::sender_of(request);
     let mut principal = match credential(request.headers()).as_deref().map(|text| text.split_once(':').unwrap_or(("", text))) {
-        Some((id, secret)) => service.authenticate(id, secret, Transport::of(request).plain_from).await?,
+        Some((id, secret)) => {
+            let principal = service.authenticate(id, secret, sender, Transport::of(request).plain_from).await?;
+            if matches!(principal, Principal::Rejected(_)) {
+                request::note(request, |details| details.rejected_key = service.loggable_id(id));
+            }
+            principal
+        }
         None => Principal::Anonymous,
     };
     let Some(resource) = resource.filter(|_| request.method().is_safe()) else { return Ok(principal) };
     if let Some(token) = link_token(request).filter(|_| !service.allows(&principal, Right::Read, resource)) {
-        principal = service.authenticate_link(token, resource).await?;
+        principal = service.authenticate_link(token, resource, sender).await?;
     } else if let Resource::Blob(blob) = resource
         && !blob.is_of_key()
         && principal.require_key().is_err()

@@ -50,6 +50,7 @@ pub(crate) fn problem(error: &Error) -> Problem {
         K::Range(size) => new(StatusCode::RANGE_NOT_SATISFIABLE).header("Content-Range", format!("bytes */{size}")),
         K::Internal => new(StatusCode::INTERNAL_SERVER_ERROR),
         K::Busy(seconds) | K::Unavailable(seconds) => new(StatusCode::SERVICE_UNAVAILABLE).header("Retry-After", seconds),
+        K::Throttled(seconds) => new(StatusCode::TOO_MANY_REQUESTS).header("Retry-After", seconds),
         K::Undecided => new(StatusCode::GATEWAY_TIMEOUT),
         K::Full => new(StatusCode::INSUFFICIENT_STORAGE),
     };

@@ -68,15 +68,14 @@ pub struct State {
     scrub: Scrub,
     /// The status reports of other nodes.
     reports: Reports,
-    zips: site::Zips,
     started: Instant,
 }
 
 impl State {
     /// The state of a node that starts now, and whose store has that scrub.
     pub fn new(scrub: Scrub) -> Self {
-        let (strangers, streams, bodies_stalled, reports, zips) = Default::default();
-        Self { strangers, streams, bodies_stalled, scrub, reports, zips, started: Instant::now() }
+        let (strangers, streams, bodies_stalled, reports) = Default::default();
+        Self { strangers, streams, bodies_stalled, scrub, reports, started: Instant::now() }
     }
 
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {

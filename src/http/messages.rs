@@ -152,6 +152,7 @@ pub(crate) async fn say(
         return Err(Error::MessageTooLarge.into());
     }
     let client_timeout = service.settings.client_timeout;
+    let _memory = body::reserve(&request, MAX_BODY)?;
     let incoming = Incoming::new(body, client_timeout);
     let body = match read(incoming.clone(), client_timeout).await {
         Ok(body) => Body::of(body),

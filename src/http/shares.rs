@@ -10,10 +10,12 @@ use gossip_cdn_schema::access::ShareResponse;
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::links::link_of;
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::request::Action;
 use gossip_cdn_service::auth::{Denial, Exposure, Principal, Resource, Shared};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::auth::audit;
 use crate::auth::may::AnyKey;
 use crate::errors::HttpError;
 use crate::links::origin_of;
@@ -48,6 +50,7 @@ pub(crate) async fn share(
     query: Query<ShareQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
+    audit(&request, Action::Admin);
     service.require_locked()?;
     let (shared, resource) = target(&service, &query)?;
     // What is public today may be private tomorrow, so the key itself must have the right.
@@ -70,7 +73,13 @@ pub(crate) async fn share(
         (status = 400, description = "The token is incomplete", content_type = "application/problem+json"),
         (status = 409, description = "The node is open, or too many links are revoked", content_type = "application/problem+json")))]
 #[delete("/shares/{token}")]
-pub(crate) async fn unshare(AnyKey(principal): AnyKey, token: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn unshare(
+    AnyKey(principal): AnyKey,
+    request: HttpRequest,
+    token: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    audit(&request, Action::Admin);
     let incomplete =
         |_| Error::Invalid("bad-link", "This is not the token of a shared link. Check that you have copied all of it.".to_owned());
     service.revoke_link(&principal, &token.parse::<LinkToken>().map_err(incomplete)?).await?;

@@ -22,7 +22,6 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use self::hosts::Site;
-pub(crate) use self::zip::Zips;
 use crate::auth;
 use crate::auth::may::Target as _;
 use crate::blobs::download::{self, DownloadQuery, is_set};

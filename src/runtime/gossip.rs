@@ -33,7 +33,9 @@ use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, VERSION};
 use gossip_cdn_schema::headers::essence;
+use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request::identify;
 use gossip_cdn_server::stream::Stream as Connection;
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::tls;
@@ -231,6 +233,7 @@ async fn on_call(kind: Kind, request: &HttpRequest, body: Payload, context: &Pee
         Ok(answer) => {
             if let Some(from) = head.peer_addr.filter(|_| context.is_closed) {
                 context.handshakes.on_member(from.ip());
+                identify(request, (Client::Node(caller.0), None));
             }
             Ok(HttpResponse::Ok().json(answer))
         }
@@ -245,10 +248,11 @@ async fn ask<T: DeserializeOwned>(
     context: &PeerContext,
     length: impl FnOnce(&T) -> u64,
 ) -> Result<(T, OwnedSemaphorePermit), Problem> {
-    let (caller, request) = (caller(request, context)?, request.head());
-    let (json, _) = read(request, caller, body, context).await?;
-    let envelope = ours(request, context, caller, with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)))?;
+    let (caller, head) = (caller(request, context)?, request.head());
+    let (json, _) = read(head, caller, body, context).await?;
+    let envelope = ours(head, context, caller, with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)))?;
     let sending = if is_trusted(caller, context).await? { &context.sending } else { &context.sending_to_guests };
+    identify(request, (Client::Node(caller.0), None));
     let pieces = length(&envelope.body).div_ceil(PIECE as u64).clamp(1, PIECES as u64);
     let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
     let permit = Arc::clone(sending)

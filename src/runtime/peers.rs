@@ -279,7 +279,7 @@ mod tests {
         let address = format!("http://{}", listener.local_addr().unwrap());
         let key = Arc::new(OwnKey::new(|| [2; 32]).server());
         let tls: serve::ChooseTls = Arc::new(move |_, _| Some(Arc::clone(&key)));
-        let settings = serve::Settings { workers: Some(1), drain: Duration::ZERO, tls: Some(tls) };
+        let settings = serve::Settings { workers: Some(1), drain: Duration::ZERO, tls: Some(tls), max_waiting: None };
         actix_web::rt::spawn(serve::serve(listener, settings, app, |_, _| ()).unwrap());
         address
     }

@@ -20,6 +20,7 @@
 
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Denial, Exposure, Principal, Resource};
 use s3s::S3Result;
@@ -75,6 +76,9 @@ impl S3Host for Api {
 impl Call {
     /// Checks that the client has a right on a resource.
     pub(super) fn may(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, ApiError> {
+        if right == Right::Admin && !self.request.method().is_safe() {
+            note(&self.request, |details| details.action = Some(Action::Admin));
+        }
         self.service.authorize(&self.principal.borrow(), right, resource).map_err(refusal)
     }
 
@@ -84,7 +88,11 @@ impl Call {
     }
 
     async fn secret_of(&self, access_key: &str) -> Result<SecretKey, ApiError> {
-        let known = self.service.find_key(access_key).await?.map_err(|why| match why {
+        let found = self.service.find_key(access_key).await?;
+        if let Err(why) = found {
+            Box::pin(self.on_invalid_id(access_key, why)).await;
+        }
+        let known = found.map_err(|why| match why {
             _ if !self.service.settings.is_locked => api_error!(
                 InvalidAccessKeyId,
                 "This node is open and has no keys of its own. Sign with the access key id {DEMO_KEY} and the secret {DEMO_SECRET}."
@@ -101,6 +109,7 @@ impl Call {
     async fn admit(&self, asked: &S3AccessContext<'_>) -> Result<(), ApiError> {
         let (operation, bucket) = (asked.s3_op().name(), asked.s3_path().get_bucket_name());
         let signer = asked.credentials().and(self.access_key.get()).map(|key| key.principal.clone());
+        self.identify(signer.as_ref(), operation)?;
         validation::check_operation(self, operation, signer.is_some())?;
         let is_proven = signer.is_some() && self.service.settings.is_locked;
         self.principal.replace(signer.unwrap_or_else(|| self.service.anonymous()));

@@ -25,13 +25,16 @@ use s3s::dto::StreamingBlob;
 use s3s::service::S3ServiceBuilder;
 use send_wrapper::SendWrapper;
 
-use super::errors::{ApiError, api_error};
+use super::checksums::NO_MEMORY;
+use super::errors::{ApiError, api_error, code_in};
 use super::frames::Reframer;
 use super::xml::MAX_XML;
 use super::{Api, Call, caching, validation};
 
 /// Most bytes that `s3s` may hold until it has checked their signature. Clients sign frames of 64 KiB to 1 MiB.
 const MAX_BUFFERED: usize = 16 << 20;
+/// A request may hold so many bytes without reserving memory for them. The limit on uploads bounds their sum.
+const UNRESERVED: usize = 2 << 20;
 
 static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
     let mut config = S3Config::default();
@@ -54,6 +57,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         exposure: Cell::new(Exposure::Private),
         is_shared: Cell::new(false),
         buffered: Cell::new(0),
+        memory: OnceCell::new(),
         trailers: Cell::new(None),
         answer: Cell::new(None),
     });
@@ -91,7 +95,11 @@ async fn ask(call: &Rc<Call>) -> Result<s3s::HttpResponse, ApiError> {
     service.set_access(api.clone());
     service.set_host(api);
     service.set_config(Arc::<StaticConfigProvider>::clone(&CONFIG));
-    service.build().call(incoming(call)?).await.map_err(|error| Error::internal(format_args!("{error:?}")).into())
+    let answer = service.build().call(incoming(call)?).await.map_err(|error| Error::internal(format_args!("{error:?}")))?;
+    if !answer.status().is_success() {
+        Box::pin(call.check_login(code_in(&answer))).await?;
+    }
+    Ok(answer)
 }
 
 fn incoming(call: &Rc<Call>) -> Result<s3s::HttpRequest, ApiError> {
@@ -124,11 +132,17 @@ fn body_of(call: Rc<Call>) -> StreamingBlob {
         if call.buffered.get() > MAX_BUFFERED {
             return Err(io::Error::other(format!("a signed chunk is larger than {MAX_BUFFERED} bytes")));
         }
+        if call.buffered.get() > UNRESERVED {
+            call.reserve(MAX_BUFFERED).map_err(|_| io::Error::other(NO_MEMORY))?;
+        }
         Ok(reframer.pass(chunk))
     })))
 }
 
 fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
+    if let Some(code) = code_in(&answer) {
+        request::note(&call.request, |details| details.error = Some(code));
+    }
     let (mut head, body) = answer.into_parts();
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let length = head.headers.remove("content-length").and_then(|length| length.to_str().ok()?.parse().ok());

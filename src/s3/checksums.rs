@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use gossip_cdn_protocol::model::object::TAG;
+use gossip_cdn_server::pool::Permit;
 use gossip_cdn_service::Error;
 use s3s::StdError;
 use s3s::checksum::ChecksumHasher;
@@ -23,6 +24,9 @@ pub(super) const CHECKSUM: &str = "x-amz-checksum-";
 pub(super) const KIND: &str = "x-amz-checksum-type";
 pub(super) const FULL: &str = "FULL_OBJECT";
 pub(super) const COMPOSITE: &str = "COMPOSITE";
+
+/// Why a body with large signed chunks was not read.
+pub(super) const NO_MEMORY: &str = "this client has used up its share of the memory for large signed chunks";
 
 /// See [`gossip_cdn_protocol::model::object::Object::system_metadata`].
 pub(super) type Metadata = BTreeMap<String, String>;
@@ -129,7 +133,7 @@ pub(super) struct Intake<'a> {
     size: u64,
     md5: Md5,
     checksummer: Checksummer,
-    _permit: tokio::sync::OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl<'a> Intake<'a> {
@@ -144,7 +148,7 @@ impl<'a> Intake<'a> {
         let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
         blobs.check_size(least)?;
         let checksummer = Checksummer::new(Algorithm::of(call)?.or(algorithm));
-        Ok(Self { call, announced, size: 0, md5: Md5::new(), checksummer, _permit: blobs.admit(least).await? })
+        Ok(Self { call, announced, size: 0, md5: Md5::new(), checksummer, _permit: blobs.admit(call.client(), least).await? })
     }
 
     /// Counts a chunk and passes it on.
@@ -191,6 +195,7 @@ pub(super) fn cut(error: StdError) -> ApiError {
         why if why.contains("SignatureMismatch") => {
             api_error!(SignatureDoesNotMatch, "A chunk of the body has an invalid signature; nothing was written.")
         }
+        why if why.contains(NO_MEMORY) => api_error!(SlowDown, "The upload was aborted, because {NO_MEMORY}. Try again later."),
         why if why.contains("timed out") => api_error!(RequestTimeout, "The body arrived too slowly; nothing was written."),
         why => api_error!(IncompleteBody, "The request body could not be read completely ({why}); nothing was written."),
     }

@@ -62,7 +62,7 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
         (expected.condition(call, bucket, key)?, join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal()));
     call.service
         .multipart
-        .complete((upload, lock), size, condition, joining)
+        .complete(call.client(), (upload, lock), size, condition, joining)
         .await
         .map_err(|error| unwritten(error, expected.tag.is_some()))
 }

@@ -60,6 +60,7 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::QuotaExceeded => (Code::Custom("QuotaExceeded".into()), StatusCode::FORBIDDEN),
             K::Range(_) => (Code::InvalidRange, StatusCode::RANGE_NOT_SATISFIABLE),
             K::Busy(_) => (Code::SlowDown, StatusCode::SERVICE_UNAVAILABLE),
+            K::Throttled(_) => (Code::SlowDown, StatusCode::TOO_MANY_REQUESTS),
             K::Unavailable(_) => (Code::ServiceUnavailable, StatusCode::SERVICE_UNAVAILABLE),
             K::Undecided => (Code::ServiceUnavailable, StatusCode::GATEWAY_TIMEOUT),
             K::Full => (Code::Custom("InsufficientStorage".into()), StatusCode::INSUFFICIENT_STORAGE),
@@ -69,6 +70,12 @@ impl<E: Into<Error>> From<E> for ApiError {
         error.set_status_code(status);
         Self(error)
     }
+}
+
+/// The error code in a response.
+pub(super) fn code_in(answer: &s3s::HttpResponse) -> Option<String> {
+    let xml = (answer.status().as_u16() >= 400).then(|| answer.body().bytes())??;
+    Some(str::from_utf8(&xml).ok()?.split_once("<Code>")?.1.split_once('<')?.0.to_owned())
 }
 
 impl Call {

@@ -39,7 +39,7 @@ pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), ApiError> {
     if node == call.service.store.identity().id || gossip::caller_of(&call.request).is_some() {
         return Ok(());
     }
-    let _permit = call.service.blobs.admit(0).await?;
+    let _permit = call.service.blobs.admit(call.client(), 0).await?;
     if let Some(target) = call.service.own_nodes(Some(node)).await?.pop() {
         let body = match call.header("content-length").and_then(|length| length.parse().ok()) {
             Some(length) => BoxBody::new(SizedStream::new(length, call.body.clone())),

@@ -13,7 +13,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `bridge`, `frames` | conversion between actix-web and `s3s` |
-//! | `validation`, `access` | request validation; signatures and access control |
+//! | `validation`, `access`, `login` | request validation; signatures and access control; failed logins |
 //! | `xml`, `caching` | digests of XML request bodies; what shared caches may store |
 //! | `buckets`, `list` | buckets, and lists of their keys |
 //! | `read`, `write`, `conditions`, `checksums` | objects |
@@ -32,6 +32,7 @@ mod forward;
 mod frames;
 mod layout;
 mod list;
+mod login;
 mod multipart;
 mod read;
 mod validation;
@@ -47,8 +48,10 @@ use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::guard::Guards;
-use gossip_cdn_service::Service;
+use gossip_cdn_server::pool::{Client, Permit};
+use gossip_cdn_server::request;
 use gossip_cdn_service::auth::{Exposure, KnownKey, Principal};
+use gossip_cdn_service::{Error, Service};
 use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
 use send_wrapper::SendWrapper;
@@ -84,6 +87,8 @@ struct Call {
     is_shared: Cell<bool>,
     /// Bytes of the body that `s3s` has taken and not passed on.
     buffered: Cell<usize>,
+    /// The memory for a large body or chunk, once it has been reserved.
+    memory: OnceCell<Permit>,
     /// The headers that follow the body. They can be taken once the body has been read.
     trailers: Cell<Option<s3s::TrailingHeaders>>,
     /// An answer that replaces that of `s3s`.
@@ -150,6 +155,20 @@ impl Call {
     /// A parameter of the request's query, decoded.
     fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+    }
+
+    /// The client that the pools charge.
+    fn client(&self) -> Client {
+        request::client_of(&self.request)
+    }
+
+    /// Reserves so much memory until the end of the request, unless some has been reserved already.
+    fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        if self.memory.get().is_none() {
+            let permit = self.service.pools.admit_body(self.client(), bytes)?;
+            self.memory.get_or_init(|| permit);
+        }
+        Ok(())
     }
 
     fn now(&self) -> WallTime {

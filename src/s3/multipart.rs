@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_service::multipart::{MAX_PARTS, upload_error};
 use gossip_cdn_service::quota::Demand;
-use gossip_cdn_store::{Multipart, Plan, StoredPart};
+use gossip_cdn_store::{Multipart, StoredPart};
 use s3s::{S3Response, dto};
 
 use super::checksums::{Algorithm, COMPOSITE, FULL, Intake, KIND, Metadata, with_checksum};
@@ -23,7 +23,7 @@ pub(super) async fn create_multipart_upload(
         object.system_metadata.insert(KIND.to_owned(), if is_full { FULL } else { COMPOSITE }.to_owned());
         object.system_metadata.insert(algorithm.header().to_owned(), String::new());
     }
-    let id = call.service.multipart.begin(&call.principal(), Plan { object, media_type, begun: call.now() }).await?;
+    let id = call.service.multipart.begin(&call.principal(), call.client(), object, media_type, call.now()).await?;
     let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(id.to_string()));
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
         bucket,

@@ -40,7 +40,9 @@ pub(super) async fn receive(call: &Call, operation: &str) -> Result<(), ApiError
 
 async fn read(call: &Call) -> Result<Vec<u8>, ApiError> {
     let announced: usize = call.header("content-length").and_then(|length| length.parse().ok()).unwrap_or_default();
-    let (mut body, mut xml) = (call.body.clone(), Vec::new());
+    let is_chunked = call.header("transfer-encoding").is_some();
+    call.reserve(if is_chunked { MAX_XML } else { announced.min(MAX_XML) })?;
+    let (mut body, mut xml) = (call.body.clone(), Vec::with_capacity(announced.min(MAX_XML)));
     while announced.max(xml.len()) <= MAX_XML {
         let Some(chunk) = body.next().await else { return Ok(xml) };
         xml.extend_from_slice(&chunk.map_err(|error| cut(error.into()))?);

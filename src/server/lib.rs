@@ -4,7 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`problem`] | every error as `application/problem+json` |
-//! | [`request`] | request ids, the access log, `HEAD` for routes that define only `GET` |
+//! | [`request`] | request ids, the access log and the audit log, `HEAD` for routes that define only `GET` |
 //! | [`guard`] | checks of the `Host` and `Origin` headers |
 //! | [`admin_key`] | the credential in a node's data folder |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
@@ -13,9 +13,10 @@
 //! | [`exposition`] | metrics, in the text format that the client asks for |
 //! | [`serve`], [`stream`] | the listener and the HTTP server; its plain and TLS connections |
 //! | [`tls`], [`certificate`] | mutual TLS between nodes; the certificate for browsers |
+//! | [`pool`] | fair sharing of limited resources among clients |
 //! | [`tasks`] | work that must finish even if the client disconnects |
 //! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
-//! | [`transport`] | whether a client is local, and whether its request was encrypted |
+//! | [`transport`] | a client's address behind proxies, and whether its request was encrypted |
 //! | [`exposure`] | whether shared caches and other origins may see a response |
 //! | [`content_policy`] | what a browser may do with a stored file |
 //! | [`clock`] | the operating system's time and random bytes |
@@ -54,6 +55,7 @@ pub mod exposure;
 pub mod guard;
 pub mod logging;
 pub mod page;
+pub mod pool;
 pub mod problem;
 pub mod request;
 pub mod serve;

@@ -3,12 +3,14 @@
 //! 1. A request has one id: the client's `X-Request-Id` if that is valid, and otherwise a generated id. The id appears
 //!    in the log, in the response header and in the body of an error response.
 //! 2. Peer routes (`/gossip/`) have no request id, to keep their messages small.
-//! 3. Each request logs one line, normally at the level `info`. Peer routes (including `/join`), health probes and
-//!    `/metrics` are called every few seconds, so they log at `debug`.
+//! 3. The APIs add what they learn about a request to its [`Details`]. The `log` module writes them.
 //! 4. If a `GET` request that accepts `text/html` fails, as when a user opens a link, the error is an HTML page. Other
 //!    requests get JSON. No error response is cacheable.
-//! 5. Query strings and headers are not logged, because they may contain secrets.
 
+mod log;
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::rc::Rc;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -22,7 +24,12 @@ use rand::TryRng;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
+use self::log::Outcome;
+pub use self::log::{AUDIT, Action};
+use crate::pool::{Client, Permit};
 use crate::problem::Problem;
+use crate::serve::{Connection, ResponseBody};
+use crate::transport::TrustedProxies;
 
 /// The header that carries the id.
 pub const HEADER: HeaderName = HeaderName::from_static("x-request-id");
@@ -34,12 +41,82 @@ const MAX_ID: usize = 64;
 #[derive(Debug)]
 pub struct LowercaseHeaders;
 
-/// In the extensions of a request: its id.
-struct RequestId(Option<String>);
+/// Where a request comes from, as far as this is known before it is authenticated.
+#[derive(Debug, Clone, Copy)]
+pub struct Sender {
+    /// The client's address. Behind trusted proxies, it is the address that they report.
+    pub address: IpAddr,
+    /// The client of the previous request on the same connection.
+    pub previous: Option<Client>,
+}
+
+impl Default for Sender {
+    fn default() -> Self {
+        Self { address: Ipv4Addr::UNSPECIFIED.into(), previous: None }
+    }
+}
+
+/// What is known about a request, for the log and the pools.
+#[derive(Debug, Default)]
+pub struct Details {
+    id: Option<String>,
+    sender: Sender,
+    client: Option<Client>,
+    /// The id of the key that the client has proved.
+    key: Option<String>,
+    /// The id of a key that the client has named, but that was not accepted.
+    pub rejected_key: Option<String>,
+    /// The name of the S3 operation.
+    pub operation: Option<String>,
+    /// The code of the error in the response.
+    pub error: Option<String>,
+    /// Why the audit log records the request.
+    pub action: Option<Action>,
+    /// What an action has created, if the path does not name it.
+    pub subject: Option<String>,
+}
+
+/// Adds to the details of a request.
+pub fn note(request: &HttpRequest, change: impl FnOnce(&mut Details)) {
+    if let Some(details) = request.extensions_mut().get_mut() {
+        change(details);
+    }
+}
 
 /// The id of a request; empty on the routes of peers.
 pub fn id_of(request: &HttpRequest) -> String {
-    request.extensions().get().and_then(|RequestId(id)| id.clone()).unwrap_or_default()
+    request.extensions().get::<Details>().and_then(|details| details.id.clone()).unwrap_or_default()
+}
+
+/// Where a request comes from.
+pub fn sender_of(request: &HttpRequest) -> Sender {
+    request.extensions().get::<Details>().map(|details| details.sender).unwrap_or_default()
+}
+
+/// The client that the pools charge for a request: the sender's address, until [`identify`] has been called.
+pub fn client_of(request: &HttpRequest) -> Client {
+    let identified = request.extensions().get::<Details>().and_then(|details| details.client);
+    identified.unwrap_or_else(|| Client::at(sender_of(request).address))
+}
+
+/// Records who has sent a request, and the id of their key. The connection now belongs to that client, unless it is
+/// that of another node.
+pub fn identify(request: &HttpRequest, (mut client, key): (Client, Option<String>)) {
+    if let Some(connection) = request.conn_data::<Rc<Connection>>() {
+        match connection.client.get() {
+            node @ Client::Node(_) if matches!(client, Client::Address(_)) => client = node,
+            Client::Node(_) => {}
+            Client::Everybody | Client::Key(_) | Client::Links(_) | Client::Address(_) => connection.client.set(client),
+        }
+    }
+    note(request, |details| (details.client, details.key) = (Some(client), key));
+}
+
+/// Keeps a permit until the response has been sent. Until then, the connection is not closed to make room for others.
+pub fn hold(request: &HttpRequest, permit: Permit) {
+    if let Some(connection) = request.conn_data::<Rc<Connection>>() {
+        connection.permit.replace(Some(permit));
+    }
 }
 
 fn is_sane(id: &str) -> bool {
@@ -55,35 +132,30 @@ fn fresh_id() -> String {
 }
 
 /// Middleware, the outermost one: gives the request its id, logs it, and makes problems of all errors.
-pub async fn observe<B: MessageBody + 'static>(
+pub async fn observe<B: MessageBody + Unpin + 'static>(
     request: ServiceRequest,
     next: Next<B>,
-) -> Result<ServiceResponse<EitherBody<B, BoxBody>>, Error> {
-    let start = Instant::now();
-    let of_peer = request.path().starts_with("/gossip/");
-    let quiet = of_peer || matches!(request.path(), "/join" | "/healthz" | "/readyz" | "/metrics");
+) -> Result<ServiceResponse<ResponseBody<EitherBody<B, BoxBody>>>, Error> {
+    let (start, method) = (Instant::now(), request.method().clone());
     let given = request.headers().get(&HEADER).and_then(|id| id.to_str().ok()).filter(|id| is_sane(id));
-    let id = (!of_peer).then(|| given.map_or_else(fresh_id, ToOwned::to_owned));
-    let method = request.method().clone();
-    let path = request.path().to_owned();
+    let id = (!request.path().starts_with("/gossip/")).then(|| given.map_or_else(fresh_id, ToOwned::to_owned));
     // Without an id, the span would add nothing to the lines in it.
     let span = if id.is_some() { tracing::info_span!("request", id) } else { Span::none() };
+    let connection = request.conn_data::<Rc<Connection>>();
+    let in_request = connection.map(Connection::begin_request);
+    let address = request.app_data::<TrustedProxies>().unwrap_or(&TrustedProxies::default()).client_of(request.head());
+    let sender = Sender { address, previous: connection.map(|connection| connection.client.get()) };
 
-    request.extensions_mut().insert(RequestId(id));
+    request.extensions_mut().insert(Details { id, sender, ..Details::default() });
+    identify(request.request(), (Client::at(address), None));
     let answer = next.call(request).instrument(span.clone()).await?;
-    let id = answer.request().extensions_mut().remove().and_then(|RequestId(id)| id);
-    let mut answer = span.in_scope(|| rendered(answer, id.as_deref()));
+    let mut details: Details = answer.request().extensions_mut().remove().unwrap_or_default();
+    let mut answer = span.in_scope(|| rendered(answer, &mut details));
     let (status, bytes) = (answer.status().as_u16(), sized(answer.response().body().size()));
     let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
-    span.in_scope(|| {
-        if quiet {
-            tracing::debug!(%method, path, status, bytes, micros, "answered");
-        } else {
-            tracing::info!(%method, path, status, bytes, micros, "answered");
-        }
-    });
+    span.in_scope(|| log::write(answer.request(), &details, Outcome { method, status, bytes, micros }));
 
-    if let Some(Ok(id)) = id.map(HeaderValue::try_from) {
+    if let Some(Ok(id)) = details.id.map(HeaderValue::try_from) {
         answer.headers_mut().insert(HEADER, id);
     }
     if status >= 400 {
@@ -93,7 +165,7 @@ pub async fn observe<B: MessageBody + 'static>(
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
     let has_capitals = !answer.response().extensions().contains::<LowercaseHeaders>();
     answer.response_mut().head_mut().set_camel_case_headers(has_capitals);
-    Ok(answer)
+    Ok(answer.map_body(|_, body| ResponseBody { body, _request: in_request }))
 }
 
 fn sized(size: BodySize) -> Option<u64> {
@@ -105,7 +177,7 @@ fn sized(size: BodySize) -> Option<u64> {
 }
 
 /// If an answer is an error, replaces its body with a problem that has the request's id. A handler's own text stays.
-fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, id: Option<&str>) -> ServiceResponse<EitherBody<B, BoxBody>> {
+fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, details: &mut Details) -> ServiceResponse<EitherBody<B, BoxBody>> {
     let status = answer.status();
     if !status.is_client_error() && !status.is_server_error() {
         return answer.map_into_left_body();
@@ -122,6 +194,8 @@ fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, id: Option<&st
         // The handler wrote its own text.
         None => return answer.map_into_left_body(),
     };
+    details.error = Some(problem.kind().to_owned());
+    let id = details.id.as_deref();
     let written = if is_for_people(answer.request()) { problem.page(id) } else { problem.answer(id) };
     answer.map_body(|head, _| {
         let (shown, body) = written.into_parts();

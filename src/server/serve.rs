@@ -1,30 +1,52 @@
 //! Opens the listening socket and runs the HTTP server. Plain HTTP and TLS share one port.
+//!
+//! Every state of a connection has a time limit:
+//!
+//! | state | limit |
+//! |---|---|
+//! | waiting for the first byte, receiving a request's headers | [`HEAD_TIMEOUT`] each |
+//! | TLS handshake | `HANDSHAKE_TIMEOUT` |
+//! | receiving a body | [`crate::timeout`] |
+//! | sending a response | `TCP_USER_TIMEOUT`, which a node sets for each connection |
+//! | idle between requests | [`KEEP_ALIVE`] |
+//! | closing | [`DISCONNECT_TIMEOUT`] |
+//! | any other state outside a request | `connection::MAX_IDLE` |
+
+mod connection;
 
 use std::fmt::Debug;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::num::NonZero;
+use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use actix_http::error::DispatchError;
 use actix_http::{Extensions, HttpService, Protocol, Request, Response};
 use actix_rt::net::TcpStream;
 use actix_server::{GracefulShutdownSignal, Server};
-use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, fn_service, map_config};
+use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, apply_fn_factory, fn_service, map_config};
 use actix_web::body::MessageBody;
 use actix_web::dev::AppConfig;
 use rustls::ServerConfig;
 use rustls::server::{Acceptor, ClientHello};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
+pub(crate) use self::connection::Connection;
+use self::connection::Connections;
+pub use self::connection::ResponseBody;
+use crate::pool::Client;
 use crate::stream::Stream;
 
 /// How long an idle connection is kept. Longer than clients and proxies keep theirs (nginx 60 s, Caddy 120 s), so that
 /// they never send into a closing one.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(130);
-/// How long the head of a connection's first request may take. actix-web has no timeout for the heads of later
-/// requests.
+/// How long the headers of a request may take.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take to close its end.
 pub const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,6 +72,8 @@ pub struct Settings {
     pub drain: Duration,
     /// How to answer clients that begin with TLS. They are not understood if `None`.
     pub tls: Option<ChooseTls>,
+    /// Most connections that have no admitted request; unlimited if `None`.
+    pub max_waiting: Option<usize>,
 }
 
 /// Listens on `address`, which the error names.
@@ -100,21 +124,37 @@ where
     <S::Service as Service<Request>>::Future: 'static,
     B: MessageBody + 'static,
 {
-    let Settings { workers, drain, tls } = settings;
-    let server = Server::build().disable_signals().shutdown_timeout(drain.as_secs());
-    let server = if let Some(workers) = workers { server.workers(workers.max(1)) } else { server };
+    let Settings { workers, drain, tls, max_waiting } = settings;
+    let workers = workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(2, NonZero::get)).max(1);
+    let server = Server::build().disable_signals().shutdown_timeout(drain.as_secs()).workers(workers);
     let stopping = server.graceful_shutdown_signal();
     let make = move || {
-        let (stopping, tls) = (stopping.clone(), tls.clone());
+        let (stopping, tls, greet) = (stopping.clone(), tls.clone(), greet.clone());
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(HEAD_TIMEOUT)
             .client_disconnect_timeout(DISCONNECT_TIMEOUT)
             .graceful_shutdown_signal(move || notified(stopping.clone()))
-            .on_connect_ext(greet.clone());
+            .on_connect_ext(move |accepted: &Accepted, data: &mut Extensions| {
+                data.insert(Rc::clone(&accepted.connection));
+                greet(&accepted.stream, data);
+            });
         let app = app().into_factory().map_err(|fault| fault.into().error_response());
-        let accept = fn_service(move |tcp| accept(tcp, tls.clone()));
-        accept.and_then(http.finish(map_config(app, |()| AppConfig::default())))
+        let accept = fn_service(move |(tcp, connection)| accept(tcp, connection, tls.clone()));
+        let http = accept.and_then(http.finish(map_config(app, |()| AppConfig::default())));
+        let connections = max_waiting.map(|most| Connections::new(most / workers));
+        apply_fn_factory(http, move |tcp: TcpStream, http| {
+            let client = tcp.peer_addr().map_or(Client::Everybody, |peer| Client::at(peer.ip()));
+            let connection = Connection::new(connections.clone(), client);
+            let serving = Box::pin(http.call((tcp, Rc::clone(&connection))));
+            async move {
+                tokio::select! {
+                    biased;
+                    () = connection.expired() => Ok(()),
+                    served = serving => served,
+                }
+            }
+        })
     };
     Ok(server.listen("http", listener, make)?.run())
 }
@@ -124,7 +164,11 @@ async fn notified(stopping: GracefulShutdownSignal) {
 }
 
 /// Finds out whether a client begins with TLS, and if so answers it.
-async fn accept(tcp: TcpStream, tls: Option<ChooseTls>) -> Result<(Stream, Protocol, Option<SocketAddr>), DispatchError> {
+async fn accept(
+    tcp: TcpStream,
+    connection: Rc<Connection>,
+    tls: Option<ChooseTls>,
+) -> Result<(Accepted, Protocol, Option<SocketAddr>), DispatchError> {
     let peer = tcp.peer_addr().ok();
     let begun = async {
         tcp.set_nodelay(true)?;
@@ -137,12 +181,39 @@ async fn accept(tcp: TcpStream, tls: Option<ChooseTls>) -> Result<(Stream, Proto
         let shaking = async {
             let begun = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
             let config = choose(&begun.client_hello(), peer).ok_or(io::ErrorKind::ConnectionRefused)?;
-            begun.into_stream_with(config, |connection| connection.set_buffer_limit(Some(TLS_BUFFER))).await
+            begun.into_stream_with(config, |tls| tls.set_buffer_limit(Some(TLS_BUFFER))).await
         };
         Ok(Stream::Tls(Box::new(timeout(HANDSHAKE_TIMEOUT, shaking).await??.into())))
     };
     let begun: io::Result<Stream> = begun.await;
-    Ok((begun.map_err(DispatchError::Io)?, Protocol::Http1, peer))
+    Ok((Accepted { stream: begun.map_err(DispatchError::Io)?, connection }, Protocol::Http1, peer))
+}
+
+/// A stream that reports what it reads to the state of its connection.
+struct Accepted {
+    stream: Stream,
+    connection: Rc<Connection>,
+}
+
+impl AsyncRead for Accepted {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        Pin::new(&mut self.stream).poll_read(context, buffer).map_ok(|()| self.connection.on_read(buffer.filled().len() - before))
+    }
+}
+
+impl AsyncWrite for Accepted {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
 //! Determines whether a request came from the local machine, and whether it crossed a network unencrypted.
 
+mod proxies;
+
 use std::net::{IpAddr, SocketAddr};
 
 use actix_web::HttpRequest;
 use actix_web::dev::Extensions;
 
+pub use self::proxies::{AddressRange, TrustedProxies};
 use crate::stream::Stream;
 
 /// Marks a connection that uses TLS.

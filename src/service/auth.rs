@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `principal`, `credentials` | who sent a request, and how that is verified |
 //! | `keys`, `links` | issuing and revoking access keys and shared links |
+//! | `throttle` | the limit on failed logins |
 //! | `denial` | the error messages |
 
 mod credentials;
@@ -26,6 +27,7 @@ mod denial;
 mod keys;
 mod links;
 mod principal;
+mod throttle;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -36,6 +38,7 @@ pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey}
 pub use self::denial::Denial;
 pub use self::keys::KeyRequest;
 pub use self::principal::{Principal, Shared};
+pub use self::throttle::{FAILED_LOGINS, Throttle};
 use crate::buckets::BucketConfig;
 use crate::{Error, Service};
 

@@ -21,10 +21,10 @@ mod write;
 use std::sync::Arc;
 
 use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_server::pool::Pool;
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::Semaphore;
 
 pub use self::open::Opened;
 pub use self::put::Arrived;
@@ -39,7 +39,7 @@ pub struct Blobs {
     /// Finishes writes even if the client is gone.
     tasks: Tasks,
     limits: Limits,
-    uploads: Arc<Semaphore>,
+    pub(crate) uploads: Pool,
     creating: create_only::Creating,
     /// The quotas that writes are checked against.
     pub quotas: Quotas,
@@ -79,7 +79,7 @@ impl Blobs {
             store,
             driver,
             tasks,
-            uploads: Arc::new(Semaphore::new(limits.max_uploads)),
+            uploads: Pool::new(limits.max_uploads),
             limits,
             creating: Arc::default(),
             counts: Arc::default(),
@@ -88,6 +88,6 @@ impl Blobs {
 
     /// How many payloads are being received.
     pub fn uploads_running(&self) -> usize {
-        self.limits.max_uploads.saturating_sub(self.uploads.available_permits())
+        self.uploads.used()
     }
 }

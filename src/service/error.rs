@@ -147,6 +147,8 @@ pub enum ErrorKind {
     Full,
     /// A limit is reached: slow down, and retry after that many seconds.
     Busy(u32),
+    /// Too many logins have failed: retry after that many seconds.
+    Throttled(u32),
     /// The node cannot do it now: retry after that many seconds.
     Unavailable(u32),
     /// The write may or may not take effect.
@@ -194,7 +196,7 @@ impl Error {
             Self::BodyCut(_) => (K::IncompleteBody, "body-cut", "The request body ended early; nothing was written.".into()),
             Self::DiskFull => (K::Full, "disk-full", "This node is out of space: its disk is nearly full, or its --space limit is reached. Downloads and deletes still work.".into()),
             Self::NoPlace(why) => (K::Full, "no-place", why.to_string()),
-            Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This node has reached its limit of concurrent uploads (--max-uploads); try again later.".into()),
+            Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This client has used up its share of the node's limit on concurrent uploads (--max-uploads); try again later.".into()),
             Self::Busy(seconds, why) => (K::Busy(*seconds), "busy", why.clone()),
             Self::NoMajority => (K::Unavailable(1), "no-majority", "This node cannot reach a majority of the voting \
              nodes, which a conditional write requires; nothing was written. Try again later or on another node, or \

@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_store::Store;
+
+use crate::multipart::MultipartUploads;
 
 /// An upload is removed after this time without a new part.
 const ABANDONED: Duration = Duration::from_hours(7 * 24);
@@ -11,11 +12,15 @@ const ABANDONED: Duration = Duration::from_hours(7 * 24);
 const SWEEP: Duration = Duration::from_hours(1);
 
 /// Removes abandoned multipart uploads, now and every hour.
-pub async fn expire_multipart_uploads(store: Store, wall: fn() -> WallTime) {
+pub async fn expire_multipart_uploads(uploads: MultipartUploads, wall: fn() -> WallTime) {
+    // Read the plans now, so that the first client need not wait for that.
+    if let Err(error) = uploads.permits().await {
+        tracing::warn!("cannot read the unfinished multipart uploads: {error}");
+    }
     loop {
-        for upload in store.multiparts().await.unwrap_or_default() {
+        for upload in uploads.store.multiparts().await.unwrap_or_default() {
             if upload.touched().await.is_ok_and(|touched| touched + ABANDONED < SystemTime::UNIX_EPOCH + Duration::from_millis(wall().0))
-                && let Err(error) = upload.remove().await
+                && let Err(error) = uploads.remove(&upload).await
             {
                 tracing::warn!(upload = %upload.id, "cannot remove an abandoned multipart upload: {error}");
             }

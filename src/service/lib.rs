@@ -11,6 +11,7 @@
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
 //! | [`multipart`], [`jobs`] | multipart uploads; background jobs |
+//! | [`pools`] | the limited resources that clients share |
 //! | [`network`] | queries about other nodes, replication and capacity |
 
 pub mod auth;
@@ -22,6 +23,7 @@ pub mod media;
 pub mod multipart;
 pub mod network;
 pub mod objects;
+pub mod pools;
 pub mod preconditions;
 pub mod quota;
 pub mod read;
@@ -40,6 +42,7 @@ use self::blobs::Blobs;
 use self::buckets::Buckets;
 pub use self::error::{Error, ErrorKind};
 use self::multipart::MultipartUploads;
+use self::pools::Pools;
 pub use self::settings::Settings;
 
 /// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`.
@@ -60,6 +63,8 @@ pub struct Service {
     pub multipart: MultipartUploads,
     /// The caches and counters of authentication.
     pub auth: Arc<AuthState>,
+    /// The limits on requests, buffered bodies, zip archives and event streams.
+    pub pools: Pools,
     /// Reads the wall clock.
     pub wall: fn() -> WallTime,
 }
@@ -77,7 +82,8 @@ impl Service {
         let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
         let buckets = Buckets::new(store.clone(), blobs.clone());
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
-        let (settings, auth) = (Arc::new(settings), Arc::default());
+        let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
+        let settings = Arc::new(settings);
         move || Self {
             peers: Peers::new(&own_key(&store)),
             store: store.clone(),
@@ -87,6 +93,7 @@ impl Service {
             buckets: buckets.clone(),
             multipart: multipart.clone(),
             auth: Arc::clone(&auth),
+            pools: pools.clone(),
             wall,
         }
     }

@@ -8,6 +8,8 @@
 //!    the current version of its key. The retry still waits for a second node to store a copy, because the first
 //!    request may have ended before the copy was made.
 //! 4. An unfinished upload and its parts count towards the quotas of the bucket and the key.
+//! 5. Each unfinished upload holds a permit of the client that began it. The plan on disk names that client, so a
+//!    restart does not reset its share.
 //!
 //! An upload that receives no part for a week is removed by [`crate::jobs`].
 
@@ -15,11 +17,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{NodeId, Payload, WallTime};
 use gossip_cdn_server::clock;
+use gossip_cdn_server::pool::{Client, Permit, Pool};
 use gossip_cdn_server::tasks::Tasks;
-use gossip_cdn_store::{Multipart, PartWriter, Plan, Slot, Store};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use gossip_cdn_store::{ChargedKey, Multipart, PartWriter, Plan, Slot, Store};
+use tokio::sync::{Mutex, OnceCell, OwnedMutexGuard};
 use uuid::Uuid;
 
 use crate::Error;
@@ -64,32 +68,89 @@ impl fmt::Display for UploadId {
 /// The multipart uploads of a node.
 #[derive(Clone)]
 pub struct MultipartUploads {
-    store: Store,
+    pub(crate) store: Store,
     blobs: Blobs,
     buckets: Buckets,
     tasks: Tasks,
     /// The uploads that are being completed or aborted: at most one entry for each request in flight.
     locks: Arc<parking_lot::Mutex<BTreeMap<Uuid, Weak<Mutex<()>>>>>,
+    pub(crate) pool: Pool,
+    /// The permits of the unfinished uploads, once their plans have been read.
+    permits: Arc<OnceCell<Permits>>,
 }
+
+type Permits = Arc<parking_lot::Mutex<BTreeMap<Uuid, Permit>>>;
 
 impl MultipartUploads {
     pub(crate) fn new(store: Store, blobs: Blobs, buckets: Buckets, tasks: Tasks) -> Self {
-        Self { store, blobs, buckets, tasks, locks: Arc::default() }
+        Self { store, blobs, buckets, tasks, locks: Arc::default(), pool: Pool::new(MAX_UPLOADS), permits: Arc::default() }
     }
 
-    /// Begins an upload, durably. Fails if the network has no capacity, or this node has too many unfinished uploads.
-    pub async fn begin(&self, author: &Principal, plan: Plan) -> Result<UploadId, Error> {
+    /// Begins an upload, durably. Fails if the network has no capacity, or the client has too many unfinished uploads.
+    pub async fn begin(
+        &self,
+        author: &Principal,
+        client: Client,
+        object: Object,
+        media_type: String,
+        begun: WallTime,
+    ) -> Result<UploadId, Error> {
         self.blobs.check_place(0).await?;
-        if self.store.multiparts().await.map_err(upload_error)?.len() >= MAX_UPLOADS {
-            return Err(Error::Busy(1, format!("This node has {MAX_UPLOADS} unfinished multipart uploads. Complete or abort some.")));
-        }
-        let random = clock::entropy().map_err(Error::internal)?;
-        let upload = uuid::Builder::from_unix_timestamp_millis(plan.begun.0, &std::array::from_fn(|n| random[n])).into_uuid();
+        let charged_to = match client {
+            Client::Key(key) => Some(ChargedKey { key, is_presigned: false }),
+            Client::Links(key) => Some(ChargedKey { key, is_presigned: true }),
+            Client::Everybody | Client::Address(_) | Client::Node(_) => None,
+        };
+        let (plan, random) = (Plan { object, media_type, begun, charged_to }, clock::entropy().map_err(Error::internal)?);
+        let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &std::array::from_fn(|n| random[n])).into_uuid();
+        let permits = Arc::clone(self.permits().await.map_err(upload_error)?);
+        let permit = self.pool.take(client, 1).ok_or_else(|| {
+            let limit = format!("This key has used up its share of the node's limit of {MAX_UPLOADS} unfinished multipart uploads.");
+            Error::Busy(1, format!("{limit} Complete or abort some."))
+        })?;
         // If the bucket has no room for another object, the client should learn that before it sends the parts.
         drop(self.blobs.quotas.reserve(self.blobs.quotas.demand_of(&plan.object))?);
         let (demand, files) = (Demand::new(&plan.object.bucket, Slot::Upload(upload), plan.cost()), self.store.multipart(upload));
-        self.within_quotas(author, demand, async move { files.begin(plan).await }).await?;
+        let write = async move { files.begin(plan).await.map(|()| drop(permits.lock().insert(upload, permit))) };
+        self.within_quotas(author, demand, write).await?;
         Ok(UploadId { upload, node: self.store.identity().id })
+    }
+
+    /// The permits of the unfinished uploads. The first call restores them from the plans on disk.
+    pub(crate) async fn permits(&self) -> io::Result<&Permits> {
+        let restore = || async {
+            let mut permits = BTreeMap::new();
+            for upload in self.store.multiparts().await? {
+                let client = match upload.plan().await.ok().and_then(|plan| plan.charged_to) {
+                    Some(ChargedKey { key, is_presigned: false }) => Client::Key(key),
+                    Some(ChargedKey { key, is_presigned: true }) => Client::Links(key),
+                    None => Client::Everybody,
+                };
+                permits.insert(upload.id, self.pool.restore(client, 1));
+            }
+            io::Result::Ok(Permits::new(permits.into()))
+        };
+        self.permits.get_or_try_init(restore).await
+    }
+
+    /// Removes an upload and its parts, and returns its permit, even if the client disconnects.
+    pub(crate) async fn remove(&self, upload: &Multipart) -> io::Result<()> {
+        let (uploads, upload) = (self.clone(), upload.clone());
+        let work = self.tasks.spawn(async move {
+            let (permits, removed) = (uploads.permits().await?, upload.remove().await);
+            if removed.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {
+                permits.lock().remove(&upload.id);
+            }
+            removed
+        });
+        work.await.map_err(io::Error::other)?
+    }
+
+    /// Removes the parts of a published object, if they are there. If that fails, they expire later.
+    async fn remove_completed(&self, upload: &Multipart) {
+        if let Some(error) = self.remove(upload).await.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            tracing::warn!(upload = %upload.id, "cannot remove the parts of a completed upload: {error}");
+        }
     }
 
     /// Makes a received part of an upload into `bucket` durable. It replaces an earlier part with that number.
@@ -131,7 +192,7 @@ impl MultipartUploads {
     pub async fn abort(&self, id: &str, bucket: &str, key: &str) -> Result<(), Error> {
         let (upload, _) = self.find(id, bucket, key).await?;
         let _lock = self.lock(upload.id).await;
-        upload.remove().await.map_err(upload_error)
+        self.remove(&upload).await.map_err(upload_error)
     }
 
     /// Waits until no other request completes or aborts that upload.
@@ -148,28 +209,29 @@ impl MultipartUploads {
         let object = self.buckets.object(bucket, key)?.and_then(|(_, payload)| payload.object);
         let Some(object) = object.filter(|object| object.system_metadata.get(UPLOAD) == Some(&upload.to_string())) else { return Ok(None) };
         self.buckets.confirm(bucket, key).await?;
-        remove(&self.store.multipart(upload)).await;
+        self.remove_completed(&self.store.multipart(upload)).await;
         Ok(Some(object.system_metadata))
     }
 
     /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
     pub async fn complete(
         &self,
+        client: Client,
         (upload, lock): (Multipart, OwnedMutexGuard<()>),
         size: u64,
         condition: Condition,
         join: impl Future<Output = Result<Arrived, Error>> + Send + 'static,
     ) -> Result<Metadata, Error> {
         self.blobs.check_size(size)?;
-        let (permit, buckets) = (self.blobs.admit(size).await?, self.buckets.clone());
+        let (permit, uploads) = (self.blobs.admit(client, size).await?, self.clone());
         let work = self.tasks.spawn(async move {
             let _held = (lock, permit);
             let mut arrived = join.await?;
             let metadata = &mut arrived.object.get_or_insert_default().system_metadata;
             metadata.insert(UPLOAD.to_owned(), upload.id.to_string());
             let metadata = metadata.clone();
-            buckets.put(arrived, condition).await?;
-            remove(&upload).await;
+            uploads.buckets.put(arrived, condition).await?;
+            uploads.remove_completed(&upload).await;
             Ok(metadata)
         });
         work.await.map_err(|_| Error::Stopped)?
@@ -189,12 +251,5 @@ pub fn upload_error(error: io::Error) -> Error {
         Error::Part("An uploaded part is damaged, or was replaced during this request. Upload the parts again.".to_owned())
     } else {
         Error::of_disk(error)
-    }
-}
-
-/// Removes the parts of a published object, if they are there. If that fails, they expire later.
-async fn remove(upload: &Multipart) {
-    if let Some(error) = upload.remove().await.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-        tracing::warn!(upload = %upload.id, "cannot remove the parts of a completed upload: {error}");
     }
 }

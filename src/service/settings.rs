@@ -19,6 +19,10 @@ pub struct Settings {
     pub cluster: String,
     /// Limits of uploads.
     pub limits: Limits,
+    /// Most requests in progress; unlimited if `None`.
+    pub max_requests: Option<usize>,
+    /// How many logins of one address may fail in a minute before it is throttled; 0 for no limit.
+    pub failed_logins: u32,
     /// Whether clients need a key. A node is locked exactly when it belongs to a closed network.
     pub is_locked: bool,
     /// The key in the data folder; `None` on an open node, or if the file could not be written.

@@ -279,7 +279,7 @@ mod tests {
     async fn unfinished_uploads_count_until_they_are_removed_also_after_a_crash() {
         let fixture = Fixture::new();
         let (upload, begun) = (fixture.store.multipart(Uuid::from_u128(1)), WallTime(1));
-        upload.begin(Plan { object: Object::new("app", "a"), media_type: "text/plain".into(), begun }).await.unwrap();
+        upload.begin(Plan { object: Object::new("app", "a"), media_type: "text/plain".into(), begun, charged_to: None }).await.unwrap();
         for (number, size) in [(1, 100), (2, 20), (1, 3)] {
             let part = upload.write_part().await.unwrap().write(&vec![0; size]).await.unwrap();
             part.finish(number, begun, BTreeMap::new()).await.unwrap();

@@ -86,7 +86,7 @@ use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
-pub use multipart::{Multipart, PartWriter, Plan, StoredPart};
+pub use multipart::{ChargedKey, Multipart, PartWriter, Plan, StoredPart};
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 use parking_lot::Mutex;
 pub use payloads::damage::DamageCounts;

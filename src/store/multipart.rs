@@ -42,6 +42,18 @@ pub struct Plan {
     pub media_type: String,
     /// When it began.
     pub begun: WallTime,
+    /// Whose share of the limit on unfinished uploads it uses; `None` at an open node.
+    #[serde(default)]
+    pub charged_to: Option<ChargedKey>,
+}
+
+/// The access key that began a multipart upload.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ChargedKey {
+    /// The number of the key.
+    pub key: u64,
+    /// Whether the client had only a presigned URL.
+    pub is_presigned: bool,
 }
 
 /// The description of a part.

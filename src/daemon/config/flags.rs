@@ -120,6 +120,16 @@ pub struct NodeArgs {
     /// Maximum number of concurrent uploads [default: 256]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_MAX_UPLOADS")]
     pub(super) max_uploads: Option<usize>,
+    /// Maximum number of connections: half of them for requests in progress, and half for idle ones [default: 8192 on a
+    /// locked node, or half of the open file limit if that is lower; no limit on an open node]
+    #[arg(long, value_name = "N", env = "GOSSIP_CDN_MAX_CONNECTIONS")]
+    pub(super) max_connections: Option<usize>,
+    /// Failed logins per minute after which a client address is throttled; 0 turns throttling off [default: 20]
+    #[arg(long, value_name = "N", env = "GOSSIP_CDN_FAILED_LOGINS")]
+    pub(super) failed_logins: Option<u32>,
+    /// Take the client's address from the X-Forwarded-For or Forwarded header of this proxy; may be given several times
+    #[arg(long, value_name = "ADDRESS[/BITS]", env = "GOSSIP_CDN_TRUSTED_PROXY", value_delimiter = ',')]
+    pub(super) trusted_proxy: Vec<String>,
     /// Seconds that a client may stall in a download or an upload [default: 30]
     #[arg(long, value_name = "SECONDS", env = "GOSSIP_CDN_CLIENT_IDLE")]
     pub(super) client_idle: Option<u64>,

@@ -1,15 +1,17 @@
 //! The routes that issue, list and revoke access keys, and that tell a client which key it is using.
 
-use actix_web::web::{Data, Json, Path};
-use actix_web::{HttpResponse, delete, get, post};
+use actix_web::web::{Data, Path};
+use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerResponse};
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::request::note;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 
 use crate::auth::may::{AnyKey, MayAdmin};
+use crate::body::JsonBody;
 use crate::errors::HttpError;
 
 const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
@@ -20,9 +22,15 @@ const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
     (status = 400, description = "A permission, the validity period or the name is not valid", content_type = "application/problem+json"),
     (status = 409, description = "The node is open, or there are too many keys", content_type = "application/problem+json")))]
 #[post("/-/keys")]
-pub(crate) async fn issue(_may: MayAdmin, wish: Json<AccessKeyRequest>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let AccessKeyRequest { name, may, seconds, bytes } = wish.into_inner();
+pub(crate) async fn issue(
+    _may: MayAdmin,
+    request: HttpRequest,
+    wish: JsonBody<AccessKeyRequest>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let AccessKeyRequest { name, may, seconds, bytes } = wish.0;
     let key = service.issue_key(KeyRequest { name, scope: KeyScope::parse(may)?, seconds, bytes }).await?;
+    note(&request, |details| details.subject = Some(key.id.to_string()));
     let answer = AccessKeyResponse { secret: Some(key.secret.reveal().to_owned()), ..describe(&key, 0, Ok(())) };
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(answer))
 }

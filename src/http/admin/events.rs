@@ -41,7 +41,7 @@ pub(crate) async fn events(
         EventData::Holder { .. } | EventData::Member { .. } | EventData::Exchange { .. } => false,
     };
     let changes = service.driver.changes().listen(move |change| is_visible(change).then(|| event(change)));
-    Ok(state.streams.open(Watched::new(changes, &request, &service)))
+    Ok(state.streams.open(Watched::new(changes, &request, &service)?))
 }
 
 fn event(data: &EventData) -> Event {

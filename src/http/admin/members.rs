@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::http::header;
-use actix_web::web::{Data, Json, Path};
+use actix_web::web::{Data, Path};
 use actix_web::{HttpResponse, delete, get, post};
 use gossip_cdn_protocol::io::{CallError, MemberView};
 use gossip_cdn_protocol::model::admission;
@@ -15,6 +15,7 @@ use gossip_cdn_service::{Error, Service};
 
 use crate::admin::network::before;
 use crate::auth::may::{MayAdmin, MayRead};
+use crate::body::JsonBody;
 use crate::errors::{
     HttpError, {self},
 };
@@ -38,8 +39,12 @@ pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<Htt
     (status = 400, description = "The address is not a base URL, or the server at that address is not a Gossip CDN node", content_type = "application/problem+json"),
     (status = 409, description = "The other node refused the connection, for example because it belongs to another cluster", content_type = "application/problem+json")))]
 #[post("/members")]
-pub(crate) async fn introduce(_may: MayAdmin, introduction: Json<Introduction>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let given = introduction.into_inner().address;
+pub(crate) async fn introduce(
+    _may: MayAdmin,
+    introduction: JsonBody<Introduction>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let given = introduction.0.address;
     let address = given.strip_suffix('/').unwrap_or(&given).to_owned();
     if !is_base_url(&address) {
         let detail = "`address` must be a base URL with a scheme, host and port, such as http://127.0.0.1:7702.";

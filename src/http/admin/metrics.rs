@@ -36,6 +36,7 @@ pub(crate) async fn metrics(
     let status = service.driver.status().await?;
     let mut registry = Registry::with_prefix("gossip_cdn");
     clients(&mut registry, &service, &state);
+    pools(&mut registry, &service);
     let placement = service.driver.placement().await?;
     gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
     counters(&mut registry, &service, &status);
@@ -52,6 +53,20 @@ fn clients(registry: &mut Registry, service: &Service, state: &State) {
     registry.register("downloads", "Downloads by clients, including range requests", downloads.clone());
     registry.register("downloads_missed", "Downloads that were cache misses", downloads_missed.clone());
     registry.register_with_unit("downloaded", "Bytes of blob content sent to clients", Unit::Bytes, downloaded_bytes.clone());
+}
+
+/// The limited resources that clients share, and the limit on failed logins.
+fn pools(registry: &mut Registry, service: &Service) {
+    type Label = [(&'static str, &'static str); 1];
+    let (used, refusals) = (Family::<Label, Gauge<u64, AtomicU64>>::default(), Family::<Label, Counter>::default());
+    for (name, pool) in service.all_pools() {
+        used.get_or_create(&[("pool", name)]).set(pool.used() as u64);
+        refusals.get_or_create(&[("pool", name)]).inc_by(pool.refusals());
+    }
+    registry.register("pool_used", "How much of a limited resource is in use, by pool", used);
+    registry.register("pool_refusals", "Requests refused because the client's share of a pool was used up", refusals);
+    let failed_logins = service.auth.throttle.failed_logins.clone();
+    registry.register("failed_logins", "Requests with a wrong secret or signature, an unknown key id or a forged link", failed_logins);
 }
 
 fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &Status, placement: &PlacementStatus, usage: &Usage) {

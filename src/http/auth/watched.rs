@@ -1,10 +1,13 @@
-//! Closes a server-sent event stream when the client's key expires or is revoked.
+//! Closes a server-sent event stream when the client's key expires or is revoked, and limits how many streams a
+//! client has.
 
 use actix_web::HttpRequest;
 use actix_web::web::Data;
 use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_server::events::{Next, Source};
-use gossip_cdn_service::Service;
+use gossip_cdn_server::pool::Permit;
+use gossip_cdn_server::request::client_of;
+use gossip_cdn_service::{Error, Service};
 
 /// A source that gives an event only while the reader's key holds.
 pub(crate) struct Watched<S> {
@@ -13,12 +16,14 @@ pub(crate) struct Watched<S> {
     service: Data<Service>,
     /// The event that waits for the check. It stays here if the server drops the call meanwhile.
     held: Option<Next>,
+    _permit: Permit,
 }
 
 impl<S> Watched<S> {
-    /// Watches the key of the request, if it has one.
-    pub(crate) fn new(source: S, request: &HttpRequest, service: &Data<Service>) -> Self {
-        Self { source, key: super::principal(request).issued_key().map(|key| key.id), service: service.clone(), held: None }
+    /// Watches the key of the request, if it has one. Fails if the client has too many streams.
+    pub(crate) fn new(source: S, request: &HttpRequest, service: &Data<Service>) -> Result<Self, Error> {
+        let (key, _permit) = (super::principal(request).issued_key().map(|key| key.id), service.pools.admit_stream(client_of(request))?);
+        Ok(Self { source, key, service: service.clone(), held: None, _permit })
     }
 }
 

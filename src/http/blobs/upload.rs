@@ -25,6 +25,7 @@ use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
+use gossip_cdn_server::request::client_of;
 use gossip_cdn_service::auth::{Principal, Resource, Shared};
 use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
 use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
@@ -244,7 +245,7 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     service.blobs.check_size(length)?;
     let quotas = &service.blobs.quotas;
     let mut meter = quotas.meter(&author, content_length(headers), || Some(quotas.demand_of(target.object.as_deref()?))).await?;
-    let permit = service.blobs.admit(length).await?;
+    let permit = service.blobs.admit(client_of(request), length).await?;
     let client_timeout = service.settings.client_timeout;
     let bytes = body.clone().map_err(|error| body::cut(error, client_timeout)).inspect_ok(|bytes| detector.read(bytes));
     let stored = service.blobs.receive(bytes.map(|chunk| meter.take(chunk?))).await?;
@@ -269,7 +270,7 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     // The length of a form is more than that of its files.
     let (is_public, author) = (query.is_public(service, None)?, auth::principal(request));
     let mut meter = service.blobs.quotas.meter(&author, None, || None).await?;
-    let permit = service.blobs.admit(content_length(headers).unwrap_or_default()).await?;
+    let permit = service.blobs.admit(client_of(request), content_length(headers).unwrap_or_default()).await?;
 
     let mut body = if expected.is_empty() { body.clone() } else { body.clone().digested() };
     let arrived = files(service, Multipart::new(headers, body.clone()), &mut meter, is_public, &author).await?;

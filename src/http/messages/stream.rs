@@ -59,7 +59,7 @@ pub(crate) async fn follow(
         None => service.driver.history().await?.map_or(0, |history| history.size().messages),
     };
     let history = Following { store: service.store.clone(), delivered: service.driver.delivered(), me, after, page: VecDeque::new() };
-    Ok(state.streams.open(Watched::new(history, &request, &service)))
+    Ok(state.streams.open(Watched::new(history, &request, &service)?))
 }
 
 /// The history after a cursor.

@@ -11,43 +11,29 @@ use std::cell::RefCell;
 use std::future::ready;
 use std::io::{self, Write};
 use std::pin::pin;
-use std::sync::Arc;
 
 use actix_web::http::{Method, header};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_schema::keys::{base_name, is_folder};
+use gossip_cdn_server::request::client_of;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use rawzip::ZipArchiveWriter;
 use rawzip::time::UtcDateTime;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
-use crate::State;
 use crate::buckets::keys::KeyPath;
 use crate::syntax::disposition::content_disposition;
 
 /// Most files of one archive.
 const MAX_FILES: usize = 10_000;
-/// Most archives that a node writes at once. A guess.
-const MAX_RUNNING: usize = 16;
 const MEDIA_TYPE: &str = "application/zip";
-
-/// The places for archives that are being written.
-#[derive(Clone)]
-pub(crate) struct Zips(Arc<Semaphore>);
-
-impl Default for Zips {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_RUNNING)))
-    }
-}
 
 /// Answers with all files in a folder and below it.
 pub(crate) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
-    let busy = |_| Error::Busy(10, "This node has reached its limit of concurrent zip downloads; try again later.".to_owned());
-    let place = Arc::clone(&State::of(request)?.zips.0).try_acquire_owned().map_err(busy)?;
+    let permit = service.pools.admit_zip(client_of(request))?;
     let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };
     let page = service.store.objects(folder.owner, &folder.bucket, query)?;
     if page.next.is_some() {
@@ -67,7 +53,7 @@ pub(crate) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &Ke
     let (client, mut chunks) = mpsc::channel(1);
     let archive = Archive { service: service.clone(), folder: folder.clone(), unsent: RefCell::default(), client };
     let writing = stream::once(Box::pin(async move {
-        let _place = place;
+        let _permit = permit;
         archive.write_files(&page.objects).await.err().map(Err)
     }));
     // The body itself runs the writer, so the writer ends when the client leaves.

@@ -4,7 +4,8 @@
 //! The limit is per address because the caller is identified only at the end of the handshake, when most of the CPU
 //! time has already been spent.
 //!
-//! 1. Each address may start [`MOST`] handshakes per [`SPAN`]. Further connections are closed after their TLS hello.
+//! 1. Each address, or each /64 subnet of IPv6, may start [`MOST`] handshakes per [`SPAN`]. Further connections are
+//!    closed after their TLS hello.
 //! 2. An address from which a member of the network has called is exempt. Otherwise an attacker behind the same NAT or
 //!    proxy could use up the limit and lock the member out.
 
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use gossip_cdn_server::pool::subnet_of;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -43,7 +45,7 @@ impl Handshakes {
         if callers.since.is_none_or(|since| since.elapsed() >= SPAN) || callers.strangers.len() >= MAX_ADDRESSES {
             (callers.strangers, callers.since) = (BTreeMap::new(), Some(Instant::now()));
         }
-        let count = callers.strangers.entry(from).or_default();
+        let count = callers.strangers.entry(subnet_of(from)).or_default();
         *count = count.saturating_add(1);
         *count <= MOST
     }

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret};
+use gossip_cdn_server::request::Sender;
 use gossip_cdn_server::transport::is_private;
 use prometheus_client::metrics::counter::Counter;
 use quick_cache::sync::Cache;
 
-use super::{Denial, Principal};
+use super::{Denial, Principal, Throttle};
 use crate::{Error, Service};
 
 /// The key id that an open node accepts from S3 clients.
@@ -56,11 +57,15 @@ pub struct AuthState {
     pub signatures_verified: Counter,
     /// Counts the keys that crossed a network unencrypted.
     pub plain_keys: Counter,
+    /// The failed logins.
+    pub throttle: Throttle,
 }
 
-impl Default for AuthState {
-    fn default() -> Self {
-        Self { signatures: Cache::new(MAX_SIGNATURES), signatures_verified: Counter::default(), plain_keys: Counter::default() }
+impl AuthState {
+    /// `failed_logins` is the limit for each address and minute.
+    pub(crate) fn new(failed_logins: u32) -> Self {
+        let (signatures_verified, plain_keys) = Default::default();
+        Self { signatures: Cache::new(MAX_SIGNATURES), signatures_verified, plain_keys, throttle: Throttle::new(failed_logins) }
     }
 }
 
@@ -73,15 +78,36 @@ impl Service {
     /// Verifies a key whose secret the client has sent. `plain_from` is the address from which the secret crossed a
     /// network unencrypted, if it did. A wrong key is [`Principal::Rejected`] and not an error, because the request may
     /// not need any key.
-    pub async fn authenticate(&self, id: &str, secret: &str, plain_from: Option<IpAddr>) -> Result<Principal, Error> {
+    pub async fn authenticate(&self, id: &str, secret: &str, sender: Sender, plain_from: Option<IpAddr>) -> Result<Principal, Error> {
         if !self.accepts_secrets_from(plain_from) {
             return Ok(Principal::Rejected(Denial::Plain));
         }
-        Ok(match self.find_key(id).await? {
-            Ok(known) if known.secret.matches(secret) => known.principal,
-            Ok(_) => Principal::Rejected(Denial::Key(Invalid::Unknown)),
-            Err(why) => Principal::Rejected(Denial::Key(why)),
-        })
+        let found = self.find_key(id).await?;
+        let is_root = matches!(found, Ok(KnownKey { principal: Principal::Root, .. }));
+        if is_root && let Err(denial) = self.auth.throttle.admit_root(sender).await {
+            return Ok(Principal::Rejected(denial));
+        }
+        let why = match found {
+            Ok(known) if known.secret.matches(secret) => return Ok(known.principal),
+            Ok(_) => Invalid::Unknown,
+            Err(why) => why,
+        };
+        self.on_invalid(why, sender, is_root).await;
+        Ok(Principal::Rejected(Denial::Key(why)))
+    }
+
+    /// Counts a failed login if the credential may be a guess, and delays a sender that is over the limit.
+    pub async fn on_invalid(&self, why: Invalid, sender: Sender, is_root: bool) {
+        if self.settings.is_locked && matches!(why, Invalid::Unknown | Invalid::Foreign) {
+            self.auth.throttle.on_failed_login(sender, is_root).await;
+        }
+    }
+
+    /// An id that a client has sent, if it is safe to log. Any other text may be a secret in the wrong field.
+    pub fn loggable_id(&self, id: &str) -> Option<String> {
+        let (admin, root) = (self.settings.admin_key.as_ref(), self.settings.root_key.as_ref());
+        let is_configured = admin.is_some_and(|key| key.id == id) || root.is_some_and(|key| key.id == id);
+        (is_configured || id.parse::<KeyId>().is_ok()).then(|| id.to_owned())
     }
 
     /// Looks up a key by its id. The caller verifies that the client knows the secret.

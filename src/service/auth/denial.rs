@@ -29,6 +29,8 @@ pub enum Denial {
     NeedsAdminKey,
     /// The client's secret came unencrypted from a public address.
     Plain,
+    /// Too many wrong secrets for the root key have come from the client's address.
+    Throttled,
 }
 
 impl Denial {
@@ -85,6 +87,13 @@ impl Denial {
                 "right",
                 "Only the admin key in the node's data folder can download the owner key. Run the command on the node's machine, as \
                  the user that runs the node.",
+            ),
+            Self::Throttled => (
+                ErrorKind::Throttled(60),
+                "too-many-failed-logins",
+                "Too many logins with the root key have failed from this address, so the secret was not checked. Wait a minute, or \
+                 use an issued key."
+                    .to_owned(),
             ),
             Self::Plain => forbidden(
                 "plain-key",

@@ -13,6 +13,7 @@ use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::{BlobId, PublicKey};
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::clock;
+use gossip_cdn_server::request::Sender;
 
 use super::{AuthState, Denial, Principal, Resource, Shared};
 use crate::{Error, Service};
@@ -40,11 +41,14 @@ impl Service {
 
     /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`] and not an error,
     /// because the resource may be public.
-    pub async fn authenticate_link(&self, token: &str, resource: Resource<'_>) -> Result<Principal, Error> {
+    pub async fn authenticate_link(&self, token: &str, resource: Resource<'_>, sender: Sender) -> Result<Principal, Error> {
         let verdict = match token.parse().ok().and_then(|token| Some((token, claimed(&token, resource)?))) {
             Some((token, shared)) => self.verify_link(token, &shared).await?.map(|()| shared),
             None => Err(Invalid::Unknown),
         };
+        if let Err(why) = verdict {
+            self.on_invalid(why, sender, false).await;
+        }
         Ok(verdict.map_or_else(|why| Principal::Rejected(Denial::Link(why)), Principal::Link))
     }
 

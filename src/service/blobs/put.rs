@@ -12,8 +12,6 @@
 //! 3. An upload that is too large, or for which there is no space, is refused as soon as this is known.
 //! 4. `publish` checks the create right and the quotas for all of its payloads before it writes the first one.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _};
@@ -21,8 +19,8 @@ use gossip_cdn_protocol::io::{Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{BlobId, Payload};
+use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_store::{Generation, Pin, Stored, version_cost};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::create_only::{Creation, contended};
 use super::{Blobs, Condition, Copies};
@@ -78,12 +76,12 @@ impl Blobs {
 
     /// Admits an upload of `bytes` bytes, as far as its length is known. The caller holds the permit until they are
     /// here.
-    pub async fn admit(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
+    pub async fn admit(&self, client: Client, bytes: u64) -> Result<Permit, Error> {
         self.check_room(bytes)?;
         if bytes > UNASKED_MAX {
             self.check_place(bytes).await?;
         }
-        Arc::clone(&self.uploads).try_acquire_owned().map_err(|_| Error::TooManyUploads)
+        self.uploads.take(client, 1).ok_or(Error::TooManyUploads)
     }
 
     /// Refuses an upload of that size if its write would be refused: this node is being drained, or too few have room.

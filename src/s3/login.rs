@@ -1,0 +1,53 @@
+//! Reports the outcome of a signature check to the pools, the log and the limit on failed logins.
+//!
+//! The `s3s` crate verifies signatures, and calls back only if a signature is right. So a wrong one is detected
+//! afterwards, by the error code in the response.
+
+use gossip_cdn_protocol::model::grant::Invalid;
+use gossip_cdn_server::pool::Client;
+use gossip_cdn_server::request::{hold, identify, note, sender_of};
+use gossip_cdn_service::auth::{Denial, Principal};
+
+use super::Call;
+use super::errors::ApiError;
+
+impl Call {
+    /// Records who has sent a request whose signature is right or absent, and admits it as a request of that client.
+    pub(super) fn identify(&self, signer: Option<&Principal>, operation: &str) -> Result<(), ApiError> {
+        let (service, request, sender) = (&self.service, &self.request, sender_of(&self.request));
+        if matches!(signer, Some(Principal::Root)) && service.auth.throttle.blocks_root(sender) {
+            // `check_login` then treats this request exactly like one with a wrong signature.
+            return Err(Denial::Throttled.into());
+        }
+        let (client, key) = match service.identify(signer.unwrap_or(&service.anonymous()), None, sender.address) {
+            (Client::Key(number), key) if self.header("authorization").is_none() => (Client::Links(number), key),
+            other => other,
+        };
+        identify(request, (client, key));
+        note(request, |details| details.operation = Some(operation.to_owned()));
+        hold(request, service.pools.admit_request(client)?);
+        Ok(())
+    }
+
+    /// Handles a key id that is unknown or revoked.
+    pub(super) async fn on_invalid_id(&self, id: &str, why: Invalid) {
+        note(&self.request, |details| details.rejected_key = self.service.loggable_id(id));
+        self.service.on_invalid(why, sender_of(&self.request), false).await;
+    }
+
+    /// Handles a request that has failed with that error code. Counts it if its signature was wrong. Fails if the sender
+    /// may not try the root key, because the response would reveal whether the signature was right.
+    pub(super) async fn check_login(&self, code: Option<String>) -> Result<(), ApiError> {
+        let is_unproven = matches!(self.client(), Client::Address(_) | Client::Node(_));
+        let Some(known) = self.access_key.get().filter(|_| is_unproven) else { return Ok(()) };
+        let (sender, is_root) = (sender_of(&self.request), matches!(known.principal, Principal::Root));
+        note(&self.request, |details| details.rejected_key = self.service.identify(&known.principal, None, sender.address).1);
+        if is_root {
+            self.service.auth.throttle.admit_root(sender).await?;
+        }
+        if code.is_some_and(|code| code == "SignatureDoesNotMatch") {
+            self.service.on_invalid(Invalid::Unknown, sender, is_root).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,256 @@
+//! Tracks the state of each connection, to close those that are idle for too long or exceed the limit.
+//!
+//! A connection is *admitted* while its request holds a permit from a [`Pool`](crate::pool::Pool). At all other times it
+//! is *waiting*: it is new, in its TLS handshake, sending a request's headers, being authenticated, or idle between
+//! requests.
+//!
+//! 1. A new connection is always accepted, because only its first request shows whether its client has a key.
+//! 2. If too many connections are waiting, the clients that have the most lose their oldest ones. A connection belongs
+//!    to the client of its last request, or to its address. So a flood displaces only itself, even if it comes from the
+//!    address of a client that has a key.
+//! 3. A connection that spends [`MAX_IDLE`] outside a request is closed, whatever it sends in that time.
+//!
+//! Each worker thread tracks its own connections, so that requests need no lock here.
+
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use actix_web::body::{BodySize, MessageBody};
+use actix_web::web::Bytes;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use super::{HEAD_TIMEOUT, KEEP_ALIVE};
+use crate::pool::{Client, Permit};
+
+/// How long a connection may be outside a request. The timers of actix-web normally expire earlier, but they miss some
+/// states, such as a chunked body that continues after its response.
+const MAX_IDLE: Duration = KEEP_ALIVE.saturating_add(HEAD_TIMEOUT);
+/// The approximate memory of an idle connection, in bytes. The limit on waiting connections is enforced in bytes, so
+/// that a connection with large headers counts several times.
+const IDLE_BYTES: usize = 16 << 10;
+/// The most that actix-web buffers of a request's headers, in bytes.
+const MAX_HEAD_BYTES: usize = 128 << 10;
+/// The lowest limit of a worker, in connections. A lower one would leave no room for one request with large headers.
+const MIN_WAITING: usize = 32;
+
+/// The connections of one worker thread.
+pub(super) struct Connections {
+    /// The most memory for waiting connections, in bytes.
+    budget: usize,
+    /// The open connections, oldest first, and those that were closed since the last sweep.
+    all: RefCell<Vec<Weak<Connection>>>,
+    /// The bytes added since the last sweep.
+    added: Cell<usize>,
+}
+
+/// The state of one connection.
+pub(crate) struct Connection {
+    /// `None` if the server does not limit waiting connections.
+    connections: Option<Rc<Connections>>,
+    /// The client of the current or last request.
+    pub(crate) client: Cell<Client>,
+    /// The permit of the current request, once it is admitted.
+    pub(crate) permit: RefCell<Option<Permit>>,
+    is_in_request: Cell<bool>,
+    /// When the connection was accepted, or its last response ended.
+    since: Cell<Instant>,
+    /// The bytes that were read since then, up to the start of the current request.
+    head_bytes: Cell<usize>,
+    evicted: Notify,
+}
+
+impl Connections {
+    /// Keeps at most about `max_waiting` connections waiting.
+    pub(super) fn new(max_waiting: usize) -> Rc<Self> {
+        Rc::new(Self { budget: max_waiting.max(MIN_WAITING) * IDLE_BYTES, all: RefCell::default(), added: Cell::new(0) })
+    }
+
+    /// Sweeps after every eighth of the budget, so that the cost for each connection is small.
+    fn add(&self, bytes: usize) {
+        self.added.update(|added| added + bytes);
+        if self.added.get() >= self.budget / 8 {
+            self.added.set(0);
+            self.sweep();
+        }
+    }
+
+    /// Closes waiting connections until an eighth of the budget is free (max-min fairness).
+    fn sweep(&self) {
+        let mut all = self.all.borrow_mut();
+        all.retain(|connection| connection.strong_count() > 0);
+        let mut waiting: Vec<_> = all.iter().rev().filter_map(Weak::upgrade).filter(|open| open.permit.borrow().is_none()).collect();
+        let (mut kept, most) = (0, self.budget - self.budget / 8);
+        if waiting.iter().map(|connection| connection.bytes()).sum::<usize>() <= most {
+            return;
+        }
+        waiting.sort_by_key(|connection| Reverse(connection.since.get()));
+        let mut used = BTreeMap::new();
+        let rank = |connection: Rc<Connection>| {
+            let client = connection.client.get();
+            // With this handicap, even a crowd of addresses leaves each key some connections.
+            let used = used.entry(client).or_insert(if client.is_anonymous() { self.budget / 8 } else { 0 });
+            *used += connection.bytes();
+            (*used, connection)
+        };
+        let mut ranked: Vec<_> = waiting.into_iter().map(rank).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        for (_, connection) in ranked {
+            kept += connection.bytes();
+            if kept > most {
+                connection.evicted.notify_one();
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Tracks a connection that has just been accepted.
+    pub(super) fn new(connections: Option<Rc<Connections>>, client: Client) -> Rc<Self> {
+        let connection = Rc::new(Self {
+            connections,
+            client: Cell::new(client),
+            permit: RefCell::default(),
+            is_in_request: Cell::new(false),
+            since: Cell::new(Instant::now()),
+            head_bytes: Cell::new(0),
+            evicted: Notify::new(),
+        });
+        if let Some(connections) = &connection.connections {
+            connections.all.borrow_mut().push(Rc::downgrade(&connection));
+            connections.add(IDLE_BYTES);
+        }
+        connection
+    }
+
+    /// Counts bytes that were read from the client.
+    pub(super) fn on_read(&self, bytes: usize) {
+        if let Some(connections) = self.connections.as_ref().filter(|_| !self.is_in_request.get()) {
+            self.head_bytes.update(|before| (before + bytes).min(MAX_HEAD_BYTES));
+            connections.add(bytes);
+        }
+    }
+
+    /// Marks the start of a request, which lasts until the result is dropped.
+    pub(crate) fn begin_request(self: &Rc<Self>) -> InRequest {
+        self.is_in_request.set(true);
+        InRequest(Rc::clone(self))
+    }
+
+    /// Completes when the connection has to be closed.
+    pub(super) async fn expired(&self) {
+        let idle_since = || if self.is_in_request.get() { Instant::now() } else { self.since.get() };
+        let idle = async {
+            while idle_since().elapsed() < MAX_IDLE {
+                sleep_until(idle_since() + MAX_IDLE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.evicted.notified() => tracing::debug!("closed a waiting connection, because there are too many"),
+            () = idle => tracing::debug!("closed a connection that sent no complete request in time"),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        IDLE_BYTES + self.head_bytes.get()
+    }
+}
+
+/// A request in progress, from its headers to the end of its response.
+pub(crate) struct InRequest(Rc<Connection>);
+
+impl Drop for InRequest {
+    fn drop(&mut self) {
+        let Self(connection) = self;
+        connection.permit.take();
+        connection.is_in_request.set(false);
+        connection.since.set(Instant::now());
+        connection.head_bytes.set(0);
+    }
+}
+
+/// The body of a response. Its request is in progress until the server drops it.
+pub struct ResponseBody<B> {
+    pub(crate) body: B,
+    pub(crate) _request: Option<InRequest>,
+}
+
+impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
+    type Error = B::Error;
+
+    fn size(&self) -> BodySize {
+        self.body.size()
+    }
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        Pin::new(&mut self.get_mut().body).poll_next(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::pool::Pool;
+
+    fn address(last: u8) -> Client {
+        Client::at(IpAddr::from([192, 0, 2, last]))
+    }
+
+    fn is_open(connection: &Connection) -> bool {
+        connection.expired().now_or_never().is_none()
+    }
+
+    /// Opens a connection for each client, and returns those that survive.
+    fn flood(connections: &Rc<Connections>, clients: impl Iterator<Item = Client>, head_bytes: usize) -> Vec<Rc<Connection>> {
+        let mut open = Vec::new();
+        for client in clients {
+            let connection = Connection::new(Some(Rc::clone(connections)), client);
+            connection.on_read(head_bytes);
+            open.push(connection);
+            open.retain(|connection| is_open(connection));
+        }
+        open
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_displaces_only_itself() {
+        let connections = Connections::new(64);
+        let others = flood(&connections, [Client::Key(1), address(2), address(1)].into_iter(), 0);
+        others[2].permit.replace(Pool::new(1).take(address(1), 1));
+        let flooded = flood(&connections, std::iter::repeat_n(address(1), 300), 0);
+        assert!((50..=62).contains(&flooded.len()), "{}", flooded.len());
+        assert!(others.iter().all(|connection| is_open(connection)));
+
+        let _crowd = flood(&connections, (3..=255).map(address), 0);
+        assert_eq!((is_open(&others[0]), is_open(&others[1]), is_open(&others[2])), (true, false, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_with_large_headers_counts_several_times() {
+        let open = flood(&Connections::new(64), std::iter::repeat_n(address(1), 100), 7 * IDLE_BYTES);
+        assert!((6..=8).contains(&open.len()), "{}", open.len());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_expires_outside_a_request_whatever_it_sends() {
+        let connection = Connection::new(Some(Connections::new(64)), address(1));
+        let request = connection.begin_request();
+        assert!(tokio::time::timeout(MAX_IDLE * 10, connection.expired()).await.is_err());
+        drop(request);
+        tokio::time::advance(MAX_IDLE / 2).await;
+        connection.on_read(1);
+        assert!(is_open(&connection));
+        tokio::time::advance(MAX_IDLE / 2).await;
+        assert!(!is_open(&connection));
+    }
+}

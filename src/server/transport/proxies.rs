@@ -1,0 +1,132 @@
+//! Determines a client's address when its requests come through reverse proxies.
+//!
+//! Each proxy appends the address of its own client to `X-Forwarded-For` or `Forwarded` (RFC 7239). Only the entries
+//! that trusted proxies have added are reliable. So the client is the rightmost hop that is not a trusted proxy.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::str::FromStr;
+
+use actix_web::dev::RequestHead;
+use actix_web::http::header::{self, HeaderMap};
+
+/// A range of addresses, written as `ADDRESS` or `ADDRESS/BITS`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AddressRange {
+    address: IpAddr,
+    bits: u32,
+}
+
+impl FromStr for AddressRange {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const EXPECTED: &str = "expected an IP address such as 127.0.0.1, or a range such as 10.0.0.0/8";
+        let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
+        let address = address.parse::<IpAddr>().map_err(|_| EXPECTED)?.to_canonical();
+        let most = if address.is_ipv4() { 32 } else { 128 };
+        let bits = bits.map_or(Some(most), |bits| bits.parse().ok()).filter(|bits| *bits <= most).ok_or(EXPECTED)?;
+        Ok(Self { address, bits })
+    }
+}
+
+impl AddressRange {
+    fn contains(self, address: IpAddr) -> bool {
+        match (self.address, address) {
+            (IpAddr::V4(ours), IpAddr::V4(theirs)) => (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits,
+            (IpAddr::V6(ours), IpAddr::V6(theirs)) => (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits,
+            _ => false,
+        }
+    }
+}
+
+/// The proxies whose headers name the client. A server without this in its application data trusts none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TrustedProxies(pub Vec<AddressRange>);
+
+impl TrustedProxies {
+    /// The address of the client that sent a request.
+    pub(crate) fn client_of(&self, request: &RequestHead) -> IpAddr {
+        let peer = request.peer_addr.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical());
+        if !self.trusts(peer) {
+            return peer;
+        }
+        let headers = &request.headers;
+        let listed = self.follow(hops(headers, header::X_FORWARDED_FOR.as_str()).map(parse_hop));
+        let forwarded = self.follow(hops(headers, header::FORWARDED.as_str()).map(|element| parse_hop(parameter_for(element)?)));
+        match (listed, forwarded) {
+            // Most proxies write one of the two headers and pass the other one on, so the client has forged one of them.
+            (Some(one), Some(other)) if one != other => peer,
+            (one, other) => one.or(other).unwrap_or(peer),
+        }
+    }
+
+    /// Follows the hops from right to left, up to the first one that is untrusted or unreadable.
+    fn follow(&self, hops: impl Iterator<Item = Option<IpAddr>>) -> Option<IpAddr> {
+        let mut client = None;
+        for hop in hops.map_while(|hop| hop) {
+            client = Some(hop);
+            if !self.trusts(hop) {
+                break;
+            }
+        }
+        client
+    }
+
+    fn trusts(&self, address: IpAddr) -> bool {
+        self.0.iter().any(|range| range.contains(address))
+    }
+}
+
+/// The entries of a header from right to left. An entry that is not UTF-8 is empty.
+fn hops<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let entries = headers.get_all(name).rev().flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+    entries.map(|entry| str::from_utf8(entry).unwrap_or_default())
+}
+
+fn parameter_for(element: &str) -> Option<&str> {
+    element.split(';').filter_map(|pair| pair.trim().split_once('=')).find(|(name, _)| name.eq_ignore_ascii_case("for")).map(|pair| pair.1)
+}
+
+/// Parses an address that may have quotation marks, brackets or a port.
+fn parse_hop(text: &str) -> Option<IpAddr> {
+    let text = text.trim().trim_matches('"');
+    let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
+    text.trim_matches(['[', ']']).parse::<IpAddr>().ok().or_else(with_port).map(|address| address.to_canonical())
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::test::TestRequest;
+
+    use super::*;
+
+    fn client(peer: &str, headers: &[(&str, &str)]) -> String {
+        let proxies = TrustedProxies(vec!["127.0.0.1".parse().unwrap(), "10.0.0.0/8".parse().unwrap()]);
+        let request = TestRequest::get().peer_addr(SocketAddr::new(peer.parse().unwrap(), 1));
+        let request = headers.iter().fold(request, |request, header| request.append_header(*header));
+        proxies.client_of(request.to_http_request().head()).to_string()
+    }
+
+    #[test]
+    fn the_client_is_the_rightmost_hop_that_is_not_a_trusted_proxy() {
+        for (headers, expected) in [
+            (&[][..], "127.0.0.1"),
+            (&[("x-forwarded-for", "192.0.2.1, 192.0.2.2, 10.1.2.3")], "192.0.2.2"),
+            (&[("x-forwarded-for", "192.0.2.1"), ("x-forwarded-for", "192.0.2.2:4711")], "192.0.2.2"),
+            (&[("x-forwarded-for", "192.0.2.1, unknown, 10.1.2.3")], "10.1.2.3"),
+            (&[("forwarded", "for=192.0.2.1, proto=https;For=\"[2001:db8::1]:4711\"")], "2001:db8::1"),
+            (&[("forwarded", "for=192.0.2.1"), ("x-forwarded-for", "192.0.2.1")], "192.0.2.1"),
+            (&[("forwarded", "for=192.0.2.1"), ("x-forwarded-for", "192.0.2.2")], "127.0.0.1"),
+        ] {
+            assert_eq!(client("::ffff:127.0.0.1", headers), expected, "{headers:?}");
+            assert_eq!(client("11.0.0.1", headers), "11.0.0.1", "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn a_range_needs_an_address_and_a_possible_length() {
+        for text in ["", "proxy", "10.0.0.0/33", "10.0.0.0/", "::1/129"] {
+            assert!(text.parse::<AddressRange>().is_err(), "{text}");
+        }
+    }
+}

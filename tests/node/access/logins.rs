@@ -1,0 +1,82 @@
+//! Tests the limit on failed logins, and what the log says about clients.
+
+use std::path::Path;
+
+use gossip_cdn_cluster::{Node, ROOT, Start, eventually, key_id, root_key_variables};
+use serde_json::{Value, json};
+
+use super::pools::{begin, metric, send_on, status};
+
+const GUESSER: &str = "x-forwarded-for: 192.0.2.1\r\n";
+
+/// A locked node that logs as JSON into that file.
+fn logging_to(log: &Path, flags: &[&str]) -> Node {
+    let flags = ["--closed", "--log-format", "json", "--log", "info"].iter().chain(flags).map(ToString::to_string).collect();
+    Node::start_with(Start { flags, variables: root_key_variables(ROOT), log: Some(log.to_owned()), ..Start::default() })
+}
+
+/// Waits for a line of the log that has all these fields.
+fn assert_logged(log: &Path, fields: &Value) {
+    eventually(&format!("the log has {fields}"), || {
+        let text = std::fs::read_to_string(log).unwrap();
+        let mut lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.any(|line| fields.as_object().unwrap().iter().all(|(name, value)| line[name] == *value))
+    });
+}
+
+#[test]
+fn a_parallel_guesser_gets_few_tries_and_locks_out_nobody_else() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let node = logging_to(log.path(), &["--failed-logins", "3", "--trusted-proxy", "127.0.0.0/8", "--workers", "1"]);
+    let (issued, operator) = (node.issue(&["read"]), begin(&node, ROOT, "HEAD /-/whoami", GUESSER));
+    assert_eq!(status(&operator), 200);
+
+    let guesses: Vec<_> = (0..30).map(|number| begin(&node, &format!("root:guess-{number}"), "HEAD /-/whoami", GUESSER)).collect();
+    let statuses: Vec<_> = guesses.iter().map(status).collect();
+    assert_eq!([401, 429].map(|wanted| statuses.iter().filter(|status| **status == wanted).count()), [3, 27]);
+    assert_eq!(status(&begin(&node, ROOT, "HEAD /-/whoami", GUESSER)), 429, "even the right guess");
+
+    send_on(&operator, ROOT, "HEAD /-/whoami", GUESSER);
+    assert_eq!(status(&operator), 200);
+    for (key, from) in [(issued.as_str(), GUESSER), (&node.admin_key(), GUESSER), (ROOT, "x-forwarded-for: 192.0.2.1, 192.0.2.2\r\n")] {
+        assert_eq!(status(&begin(&node, key, "HEAD /-/whoami", from)), 200, "{from}");
+    }
+
+    assert_eq!((node.ask("nobody:secret", "GET", "/status").status, node.get("/app/k?share=forged").status), (401, 403));
+    assert_eq!(metric(&node, "failed_logins_total"), 33);
+    assert_logged(log.path(), &json!({"target": "audit", "level": "WARN", "client": "192.0.2.1", "root_key": true}));
+}
+
+#[test]
+fn the_log_names_the_client_and_its_key_but_no_secret() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let (node, logged) = (logging_to(log.path(), &[]), |fields| assert_logged(log.path(), &fields));
+    let (key, admin) = (node.issue(&["read,write:app"]), node.admin_key());
+    logged(json!({"target": "audit", "level": "INFO", "key": key_id(&admin), "path": "/-/keys", "subject": key_id(&key)}));
+
+    node.ask_with(&key, "PUT", "/app/k", &[("x-forwarded-for", "192.0.2.1")], Some(b"bytes"));
+    logged(json!({"client": "127.0.0.1", "key": key_id(&key), "host": node.server.authority(), "path": "/app/k", "status": 201}));
+    node.ask(&key, "GET", "/other/k");
+    logged(json!({"target": "audit", "message": "refused", "key": key_id(&key), "status": 403, "error": "right"}));
+    node.get("/app?list-type=2");
+    logged(json!({"target": "audit", "key": null, "operation": "ListObjectsV2", "error": "AccessDenied"}));
+    node.ask("root:a-wrong-secret", "GET", "/status");
+    logged(json!({"target": "audit", "key": null, "rejected_key": "root", "error": "wrong-key"}));
+    node.ask("correct-horse-battery:root", "GET", "/status");
+
+    let link = node.ask(&key, "POST", "/shares?bucket=app&key=k").json()["url"].as_str().unwrap().to_owned();
+    let token = link.split_once("share=").unwrap().1;
+    node.get(&format!("/app/k?share={token}"));
+    logged(json!({"key": format!("link:{}", key_id(&key)), "status": 200}));
+    node.ask(&key, "DELETE", &format!("/%73hares/{token}"));
+    logged(json!({"target": "audit", "method": "DELETE", "path": "/shares/TOKEN", "status": 204}));
+
+    node.as_admin("POST", "/key/backup");
+    logged(json!({"target": "audit", "level": "WARN", "key": key_id(&admin), "path": "/key/backup"}));
+    let text = std::fs::read_to_string(log.path()).unwrap();
+    for secret in
+        [key.as_str(), admin.as_str(), ROOT].map(|key| key.split_once(':').unwrap().1).into_iter().chain([token, "a-wrong-secret"])
+    {
+        assert!(!text.contains(secret), "{secret} is in {text}");
+    }
+}
