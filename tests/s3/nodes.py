@@ -5,6 +5,7 @@ import functools
 import http.client
 import json
 import os
+import ssl
 import subprocess
 import tempfile
 import time
@@ -20,15 +21,14 @@ from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
-# They have the form that Garage demands, which `figures.py` compares with.
+# The root key. It has the form that Garage demands, which `figures.py` compares with.
 KEY, SECRET = "GK" + "1" * 24, "2" * 64
-TOKEN = "the-write-token-of-these-tests"
 MIB = 1 << 20
 
 _folder = tempfile.TemporaryDirectory(dir=os.environ["TARGET"])
 FOLDER = Path(_folder.name)
-(FOLDER / "token").write_text(TOKEN)
-for _name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
+_FOREIGN = "AWS_", "MINIO_", "GOSSIP_CDN_", "XDG_"
+for _name in [name for name in os.environ if name.startswith(_FOREIGN) or name.lower().endswith("_proxy")]:
     del os.environ[_name]
 os.environ.update(HOME=str(FOLDER), AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET)
 os.environ.update(AWS_DEFAULT_REGION="us-east-1", AWS_REGION="us-east-1", AWS_EC2_METADATA_DISABLED="true")
@@ -44,7 +44,10 @@ def eventually(claim):
 def send(method, url, body=None, headers=()):
     """One request, exactly as given. The answer has its body in `data`."""
     parts = urlsplit(url)
-    connection = http.client.HTTPConnection(parts.netloc, timeout=60)
+    if parts.scheme == "https":
+        connection = http.client.HTTPSConnection(parts.netloc, timeout=60, context=ssl._create_unverified_context())
+    else:
+        connection = http.client.HTTPConnection(parts.netloc, timeout=60)
     connection.request(method, url.split(parts.netloc, 1)[1], body, dict(headers))
     answer = connection.getresponse()
     answer.data = answer.read()
@@ -52,24 +55,25 @@ def send(method, url, body=None, headers=()):
     return answer
 
 
-def signed(method, url, headers=()):
+def signed(method, url, headers=(), key=KEY, secret=SECRET):
     """Those headers, with a signature of version 4."""
     request = AWSRequest(method, url, {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **dict(headers)})
-    SigV4Auth(Credentials(KEY, SECRET), "s3", "gossip").add_auth(request)
+    SigV4Auth(Credentials(key, secret), "s3", "gossip").add_auth(request)
     return dict(request.headers)
 
 
 def client(url, key=KEY, secret=SECRET, **config):
     config = Config(**{"signature_version": "s3v4", "retries": {"total_max_attempts": 1}, **config})
-    return boto3.client("s3", endpoint_url=url, aws_access_key_id=key, aws_secret_access_key=secret, config=config)
+    credentials = {"aws_access_key_id": key, "aws_secret_access_key": secret}
+    return boto3.client("s3", endpoint_url=url, verify=False, config=config, **credentials)
 
 
 class Node:
     binary = os.environ["TARGET"] + "/debug/gossip-cdn"
 
-    def __init__(self, *flags, log=None, has_pair=True):
-        self.data, self.authority, self.log = FOLDER / uuid.uuid4().hex, "127.0.0.1:0", log
-        self.environment = {name: value for name, value in os.environ.items() if has_pair or not name.startswith("AWS_")}
+    def __init__(self, *flags, log=None, has_root_key=True, listen="127.0.0.1:0"):
+        self.data, self.authority, self.log = FOLDER / uuid.uuid4().hex, listen, log
+        self.environment = {name: value for name, value in os.environ.items() if has_root_key or "AWS_" not in name}
         self.flags = [*flags] if log else [*flags, "--log", "error"]
         self.start()
         atexit.register(self.kill)
@@ -86,22 +90,34 @@ class Node:
         self.process.kill()
         self.process.wait()
 
-    def admin_token(self):
-        return (self.data / "admin-token").read_text().strip()
+    def admin_key(self):
+        """The id and the secret in the data folder; None if the node is open."""
+        file = self.data / "admin-key"
+        return tuple(file.read_text().strip().split(":", 1)) if file.exists() else None
 
-    def ask(self, method, path):
-        """Calls the plain API as the operator."""
-        answer = send(method, self.url + path, headers={"Authorization": f"Bearer {self.admin_token()}", "Accept": "application/json"})
+    def ask(self, method, path, body=None):
+        """Calls the native API as the operator."""
+        headers = {"Accept": "application/json"} | ({"Content-Type": "application/json"} if body else {})
+        if key := self.admin_key():
+            headers["Authorization"] = "Bearer " + ":".join(key)
+        answer = send(method, self.url + path, body and json.dumps(body), headers)
         assert answer.status < 300, answer.data
         return json.loads(answer.data or "null")
+
+    def issue(self, *may, **more):
+        """Issues a key with those permissions, and returns its id and its secret."""
+        issued = self.ask("POST", "/-/keys", {"may": may, **more})
+        return issued["id"], issued["secret"]
+
+    def revoke(self, key):
+        self.ask("DELETE", f"/-/keys/{key[0]}")
 
 
 @functools.cache
 def network():
     """Three nodes of a closed network that know each other."""
-    flags = "--write-token", FOLDER / "token"
-    nodes = [Node("--closed", *flags)]
-    nodes += [Node("--join", nodes[0].ask("POST", "/invitations")["invitation"], *flags) for _ in range(2)]
+    nodes = [Node()]
+    nodes += [Node("--join", nodes[0].ask("POST", "/invitations")["invitation"]) for _ in range(2)]
     for node in nodes:
         eventually(lambda: [member["state"] for member in node.ask("GET", "/members")["members"]] == ["alive"] * 3)
     return nodes

@@ -1,60 +1,176 @@
-"""Who may do what."""
+"""Signatures, and what a key for one bucket cannot reach. `test_matrix` has the rights for each operation."""
+
+import uuid
 
 from botocore import UNSIGNED
+from botocore.exceptions import ClientError
 
-from nodes import TOKEN, Node, WithBucket, client, send, signed
+from nodes import Node, WithBucket, client, send, signed
+
+WEEK = 7 * 24 * 3600
 
 
 class Access(WithBucket):
-    def pair(self, query):
-        issued = self.a.ask("POST", f"/tokens?s3=true&{query}")
-        return issued["id"], client(self.a.url, issued["id"], issued["secret"])
+    def holder(self, *may):
+        return client(self.a.url, *self.a.issue(*may))
 
     def test_a_bucket_is_private_until_it_is_made_public(self):
         self.a.s3.put_object(**self.at, Body=b"1")
         stranger = client(self.b.url, signature_version=UNSIGNED)
         self.refused("AccessDenied", stranger.get_object, **self.at)
-        self.refused("AccessDenied", stranger.list_objects_v2, Bucket=self.bucket)
         self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
         self.assertEqual(stranger.get_object(**self.at)["Body"].read(), b"1")
-        self.refused("AccessDenied", stranger.put_object, **self.at)
-        self.refused("AccessDenied", stranger.delete_object, **self.at)
-        self.refused("AccessDenied", stranger.list_buckets)
+        self.refused("AccessDenied", stranger.list_objects_v2, Bucket=self.bucket)
+        self.assertEqual(send("GET", self.url + "?x-id=GetObject", headers={"Host": "any.example"}).data, b"1")
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="private")
+        self.refused("AccessDenied", stranger.get_object, **self.at)
 
-    def test_a_pair_has_the_rights_and_the_bytes_of_its_grant_until_it_is_revoked(self):
-        name, writer = self.pair("may=write&bytes=5")
-        writer.put_object(**self.at, Body=b"123")
-        self.refused("AccessDenied", writer.put_object, **self.at, Body=b"456")
-        self.refused("AccessDenied", writer.get_object, **self.at)
-        self.refused("AccessDenied", writer.delete_objects, Bucket=self.bucket, Delete={"Objects": [{"Key": "key"}]})
-        self.refused("AccessDenied", writer.put_bucket_acl, Bucket=self.bucket, ACL="public-read")
-        self.refused("AccessDenied", self.pair("may=write")[1].copy_object, Bucket=self.bucket, Key="b", CopySource=self.at)
-        self.refused("AccessDenied", self.pair("may=read")[1].put_object, **self.at)
-        self.a.ask("DELETE", f"/tokens/{name}")
-        self.refused("AccessDenied", writer.put_object, **self.at)
+    def test_a_key_has_its_bytes_until_it_is_revoked(self):
+        key = self.a.issue("write", bytes=15_000)
+        writer = client(self.a.url, *key)
+        writer.put_object(**self.at, Body=bytes(8000))
+        self.refused("QuotaExceeded", writer.put_object, **self.at, Body=bytes(8000))
+        writer.put_object(**self.at)
+        self.a.revoke(key)
+        self.refused("InvalidAccessKeyId", writer.put_object, **self.at)
 
-    def test_the_known_pair_works_only_where_no_token_is_needed(self):
-        self.refused("InvalidAccessKeyId", client(self.a.url, "nobody").list_buckets)
-        self.refused("SignatureDoesNotMatch", client(self.a.url, "gossip", "gossip-cdn").list_buckets)
-        client(self.a.url, "gossip", TOKEN).put_object(**self.at)
+    def test_the_known_key_works_only_at_an_open_node(self):
+        self.refused("InvalidAccessKeyId", client(self.a.url, "gossip", "gossip-cdn").list_buckets)
         friend = "https://example.com"
-        unguarded = Node("--closed", "--s3-bucket", self.bucket, "--allow-origin", friend, has_pair=False)
-        local = client(unguarded.url, "gossip", "gossip-cdn")
-        local.put_object(**self.at)
-        get, put = (local.generate_presigned_url(operation, self.at) for operation in ["get_object", "put_object"])
+        node = Node("--s3-bucket", self.bucket, "--allow-origin", friend, has_root_key=False)
+        self.addCleanup(node.kill)
+        anybody = client(node.url, "gossip", "gossip-cdn")
+        anybody.put_object(**self.at)
+        get, put = (anybody.generate_presigned_url(operation, self.at) for operation in ["get_object", "put_object"])
         answer = send("GET", get)
         self.assertEqual((answer.status, answer.getheader("Access-Control-Allow-Origin")), (200, None))
-        self.assertEqual(send("GET", get, headers={"X-Forwarded-For": "192.0.2.1"}).status, 403)
         self.assertEqual(send("PUT", put, b"", {"Origin": "https://example.org"}).status, 403)
         self.assertEqual(send("PUT", put, b"", {"Origin": friend}).getheader("Access-Control-Allow-Origin"), "*")
+        self.assertEqual(send("GET", f"{node.url}/?x-id=ListBuckets", headers={"Host": "any.example"}).status, 403)
 
-    def test_a_node_with_a_pair_refuses_writes_without_it(self):
-        for node in [Node("--s3-bucket", self.bucket), Node("--closed", "--s3-bucket", self.bucket)]:
-            node.s3.put_object(**self.at, Body=b"kept")
-            for stranger in [client(node.url, signature_version=UNSIGNED), client(node.url, "gossip", "gossip-cdn")]:
-                self.refused("AccessDenied", stranger.put_object, **self.at)
-                self.refused("AccessDenied", stranger.delete_object, **self.at)
-            self.assertEqual(node.s3.get_object(**self.at)["Body"].read(), b"kept")
+    def test_two_applications_learn_nothing_of_each_other(self):
+        def refusal(call, **arguments):
+            with self.assertRaises(ClientError) as caught:
+                call(**arguments)
+            self.assertEqual(caught.exception.response["ResponseMetadata"]["HTTPStatusCode"], 403)
+            return caught.exception.response["Error"]
+
+        applications = {}
+        for bucket in [uuid.uuid4().hex, uuid.uuid4().hex]:
+            key = self.a.issue(f"admin:{bucket}")
+            s3, at = client(self.a.url, *key), {"Bucket": bucket, "Key": "key"}
+            s3.create_bucket(Bucket=bucket)
+            s3.put_object(**at, Body=b"secret")
+            applications[bucket] = key, s3, s3.create_multipart_upload(**at)["UploadId"]
+        for mine, theirs in [list(applications), list(applications)[::-1]]:
+            (key, s3, my_upload), their_upload = applications[mine], applications[theirs][2]
+            self.assertEqual([bucket["Name"] for bucket in s3.list_buckets()["Buckets"]], [mine])
+            self.assertEqual(s3.list_buckets(Prefix=theirs)["Buckets"], [])
+            own, refusals = {"Bucket": mine, "Key": "key"}, []
+            for bucket, name in [(theirs, "key"), (theirs, "missing"), (uuid.uuid4().hex, "key")]:
+                at, part = {"Bucket": bucket, "Key": name}, {"UploadId": my_upload, "PartNumber": 1}
+                on_bucket = [s3.head_bucket, s3.create_bucket, s3.delete_bucket, s3.get_bucket_location]
+                on_bucket += [s3.get_bucket_acl, s3.list_objects_v2, s3.list_multipart_uploads]
+                refusals.append([
+                    *(refusal(call, Bucket=bucket) for call in on_bucket),
+                    *(refusal(call, **at) for call in [s3.get_object, s3.head_object, s3.put_object, s3.delete_object]),
+                    refusal(s3.list_parts, **at, UploadId=their_upload),
+                    refusal(s3.copy_object, **own, CopySource=at, CopySourceIfMatch="other"),
+                    refusal(s3.copy_object, **at, CopySource=own),
+                    refusal(s3.upload_part_copy, **own, **part, CopySource=at),
+                ])
+            self.assertEqual(refusals, [refusals[0]] * 3)
+            # The node `b` forwards these requests to the node that has the upload.
+            stolen, forwarded = {**own, "UploadId": their_upload}, client(self.b.url, *key)
+            self.refused("NoSuchUpload", forwarded.list_parts, **stolen)
+            self.refused("NoSuchUpload", forwarded.upload_part, **stolen, PartNumber=1)
+            parts = {"Parts": [{"PartNumber": 1, "ETag": "any"}]}
+            self.refused("NoSuchUpload", forwarded.complete_multipart_upload, **stolen, MultipartUpload=parts)
+            self.refused("NoSuchUpload", forwarded.abort_multipart_upload, **stolen)
+            uploads = forwarded.list_multipart_uploads(Bucket=mine)["Uploads"]
+            self.assertEqual([upload["UploadId"] for upload in uploads], [my_upload])
+            for host, path, status in [(mine, "key", 200), (theirs, "key", 403), (theirs, f"{mine}/key", 403)]:
+                url = f"{self.a.url}/{path}"
+                headers = signed("GET", url, {"Host": f"{host}.localhost"}, *key)
+                self.assertEqual(send("GET", url, headers=headers).status, status)
+
+    def test_a_key_for_a_prefix_stays_under_it(self):
+        for key in ["a", "in/a", "z"]:
+            self.a.s3.put_object(Bucket=self.bucket, Key=key)
+            self.a.s3.create_multipart_upload(Bucket=self.bucket, Key=key)
+        key = self.a.issue(f"read,write,delete:{self.bucket}/in/")
+        s3 = client(self.a.url, *key)
+        for call, marker, entries in [
+            (s3.list_objects, "Marker", "Contents"),
+            (s3.list_objects_v2, "StartAfter", "Contents"),
+            (s3.list_object_versions, "KeyMarker", "Versions"),
+            (s3.list_multipart_uploads, "KeyMarker", "Uploads"),
+        ]:
+            for prefix in [{}, {"Prefix": "in"}]:
+                self.refused("AccessDenied", call, Bucket=self.bucket, **prefix)
+            for after, expected in [("0", ["in/a"]), ("j", [])]:
+                page = call(Bucket=self.bucket, Prefix="in/", **{marker: after})
+                self.assertEqual([entry["Key"] for entry in page.get(entries, [])], expected)
+        url = f"{self.a.url}/{self.bucket}?prefix=in%2F&prefix=z"
+        self.assertIn(b"only one", send("GET", url, headers=signed("GET", url, {}, *key)).data)
+        copy = {"Bucket": self.bucket, "Key": "in/b"}
+        self.refused("AccessDenied", s3.copy_object, **copy, CopySource=f"{self.bucket}/a")
+        self.refused("NoSuchKey", s3.copy_object, **copy, CopySource=f"{self.bucket}/in/../a")
+        s3.delete_objects(Bucket=self.bucket, Delete={"Objects": [{"Key": key} for key in ["a", "in/a", "in/../z"]]})
+        self.assertEqual(self.keys(), ["a", "z"])
+
+    def test_a_key_with_the_create_right_cannot_replace(self):
+        s3, other = self.holder(f"read,create:{self.bucket}"), {**self.at, "Key": "other"}
+        tag = s3.put_object(**self.at, Body=b"kept")["ETag"]
+        s3.put_object(**self.at, Body=b"kept")
+        s3.put_object(**other, Body=b"new")
+        self.refused("AccessDenied", s3.put_object, **self.at, Body=b"new")
+        self.refused("AccessDenied", s3.put_object, **self.at, Body=b"new", IfMatch=tag)
+        self.refused("AccessDenied", s3.copy_object, **self.at, CopySource=other)
+        changed = {"MetadataDirective": "REPLACE", "ContentEncoding": "gzip"}
+        self.refused("AccessDenied", s3.copy_object, **self.at, CopySource=self.at, **changed)
+        # The rights of the key that completes an upload count, whoever began it.
+        for first in [s3, self.a.s3]:
+            upload = {**self.at, "UploadId": first.create_multipart_upload(**self.at)["UploadId"]}
+            parts = [{"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"new")["ETag"]}]
+            self.refused("AccessDenied", s3.complete_multipart_upload, **upload, MultipartUpload={"Parts": parts})
+        self.assertEqual(self.read(), b"kept")
+
+    def test_only_multipart_operations_are_forwarded(self):
+        self.a.s3.put_object(**self.at)
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        self.assertEqual(send("HEAD", f"{self.url}?uploadId={uuid.uuid4()}.{uuid.uuid4()}").status, 200)
+
+    def test_only_a_signed_request_overrides_response_headers(self):
+        self.a.s3.put_object(**self.at)
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        stranger, override = client(self.a.url, signature_version=UNSIGNED), {"ResponseContentDisposition": "inline"}
+        self.refused("InvalidRequest", stranger.get_object, **self.at, **override)
+        self.assertEqual(self.a.s3.get_object(**self.at, **override)["ContentDisposition"], "inline")
+
+    def test_a_presigned_url_of_version_2_runs_only_five_operations_for_a_week(self):
+        sign, whole = client(self.a.url, signature_version="s3").generate_presigned_url, {"Bucket": self.bucket}
+        upload = {**self.at, "UploadId": self.a.s3.create_multipart_upload(**self.at)["UploadId"]}
+        self.assertEqual(send("PUT", sign("put_object", self.at, WEEK), b"1").status, 200)
+        source = {"x-amz-copy-source": f"{self.bucket}/key"}
+        for method, url, headers in [
+            # boto3 signs the path of a bucket with a trailing slash.
+            ("GET", sign("list_objects", {**whole, "Prefix": "a/"}).replace("?", "/?"), {}),
+            ("GET", sign("get_object_acl", self.at), {}),
+            ("GET", sign("get_object", self.at) + "&attributes", {}),
+            ("PUT", sign("copy_object", {**whole, "Key": "copy", "CopySource": self.at}), source),
+            ("DELETE", sign("abort_multipart_upload", upload), {}),
+        ]:
+            self.assertIn(b"must use AWS Signature Version 4", send(method, url, headers=headers).data, url)
+        self.assertEqual(send("GET", sign("get_object", self.at) + "&acl&acl").status, 400)
+        self.assertIn(b"within a week", send("GET", sign("get_object", self.at, WEEK + 3600)).data)
+        for method, operation, arguments, status in [
+            ("PUT", "upload_part", {**upload, "PartNumber": 1}, 200),
+            ("GET", "get_object", self.at, 200),
+            ("HEAD", "head_object", self.at, 200),
+            ("DELETE", "delete_object", self.at, 204),
+        ]:
+            self.assertEqual(send(method, sign(operation, arguments)).status, status, operation)
 
     def test_presigned_urls_of_both_versions_work_from_other_origins_until_they_end(self):
         page = {"Origin": "https://example.org"}
@@ -65,7 +181,6 @@ class Access(WithBucket):
             self.assertEqual(send("PUT", put, version.encode(), page).status, 200)
             answer = send("GET", sign("get_object", self.at), headers=page)
             self.assertEqual((answer.data.decode(), answer.getheader("Access-Control-Allow-Origin")), (version, "*"))
-            self.assertEqual(answer.getheader("Cache-Control"), "private")
             self.assertIn("sandbox", answer.getheader("Content-Security-Policy"))
             self.assertEqual(send("GET", sign("get_object", self.at, ExpiresIn=-5)).status, 403)
 
@@ -75,6 +190,8 @@ class Access(WithBucket):
         self.assertIn(b"RequestTimeTooSkewed", send("GET", self.url, headers=old).data)
         partial = {"Authorization": "AWS4-HMAC-SHA256 SignedHeaders=host, Signature=0", "x-amz-meta-colour": "red"}
         self.assertIn(b"does not cover", send("GET", self.url, headers=partial).data)
+        hostless = {"Authorization": "AWS4-HMAC-SHA256 SignedHeaders=date, Signature=0"}
+        self.assertIn(b"does not cover the header host", send("GET", self.url, headers=hostless).data)
         for malformed in ["AWS4-HMAC-SHA256", "AWS4-HMAC-SHA256 SignedHeaders=host;host"]:
             self.assertIn(b"AuthorizationHeaderMalformed", send("GET", self.url, headers={"Authorization": malformed}).data)
 

@@ -9,7 +9,7 @@ from minio import Minio
 from minio.commonconfig import CopySource
 from minio.deleteobjects import DeleteObject
 
-from nodes import FOLDER, KEY, MIB, SECRET, WithBucket
+from nodes import FOLDER, KEY, MIB, SECRET, WithBucket, client
 
 TWENTY = os.urandom(20 * MIB)
 FILES = {"empty": b"", "five": b"hello", "twenty": TWENTY}
@@ -89,6 +89,23 @@ class Clients(WithBucket):
             b restore latest --target back; diff -r dir back/dir; cmp twenty back/twenty
             a forget --prune latest"""
         self.shell("restic --no-cache --password-file five --repo s3:http://{}/$B", script)
+
+    def test_restic_with_a_key_that_cannot_destroy_its_backups(self):
+        key, secret = self.a.issue(f"read,create:{self.bucket}", f"delete:{self.bucket}/locks/")
+        restic = f"AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} restic --no-cache --password-file five"
+        restic += " --repo s3:http://{}/$B"
+        self.shell(restic, "a init; a backup dir")
+        kept, intruder = self.keys(), client(self.a.url, key, secret)
+        self.assertEqual({name.split("/")[0] for name in kept}, {"config", "data", "index", "keys", "snapshots"})
+        # restic retries a refused deletion for a long time. The closed pipe ends it after the first refusal.
+        self.shell(restic, "(a forget latest 2>&1 || true) | grep -m 1 'delete right'; a unlock --remove-all")
+        for name in kept:
+            self.refused("AccessDenied", intruder.delete_object, Bucket=self.bucket, Key=name)
+            self.refused("AccessDenied", intruder.put_object, Bucket=self.bucket, Key=name, Body=b"destroyed")
+        intruder.delete_objects(Bucket=self.bucket, Delete={"Objects": [{"Key": name} for name in kept]})
+        self.refused("AccessDenied", intruder.delete_bucket, Bucket=self.bucket)
+        self.shell(restic, "b restore latest --target back; diff -r dir back/dir")
+        self.assertEqual(self.keys(), kept)
 
     def test_minio(self):
         a, b = (Minio(node.authority, KEY, SECRET, secure=False) for node in [self.a, self.b])

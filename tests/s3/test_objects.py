@@ -101,6 +101,22 @@ class Objects(WithBucket):
         self.refused("NotImplemented", self.a.s3.get_bucket_policy, Bucket=self.bucket)
         self.assertEqual(self.keys(), [])
 
+    def test_an_xml_body_must_match_its_digests_and_fit(self):
+        self.a.s3.put_object(**self.at)
+        url, xml = f"{self.a.url}/{self.bucket}?delete=", b"<Delete><Object><Key>key</Key></Object></Delete>"
+        right = {
+            "Content-MD5": base64.b64encode(hashlib.md5(xml).digest()).decode(),
+            "x-amz-checksum-crc32": base64.b64encode(zlib.crc32(xml).to_bytes(4, "big")).decode(),
+            "x-amz-content-sha256": hashlib.sha256(xml).hexdigest(),
+        }
+        for name, digest in right.items():
+            answer = send("POST", url, xml.replace(b"key", b"kez"), signed("POST", url, {name: digest}))
+            self.assertEqual((answer.status, b"BadDigest" in answer.data), (400, True), name)
+        answer = send("POST", url, None, signed("POST", url, {"Content-Length": str(5 * MIB)}))
+        self.assertEqual((answer.status, b"MaxMessageLengthExceeded" in answer.data), (400, True))
+        self.assertEqual(send("POST", url, xml, signed("POST", url, right)).status, 200)
+        self.assertEqual(self.keys(), [])
+
     def test_a_body_in_frames_needs_its_length_and_its_trailer(self):
         def put(body, length, checksum):
             headers = {"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "x-amz-trailer": "x-amz-checksum-crc32"}

@@ -10,7 +10,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from nodes import KEY, SECRET, Node, WithBucket, eventually
+from nodes import KEY, SECRET, Node, WithBucket, client, eventually, send
 
 REMOTE = [("X-Forwarded-For", "192.168.0.9")]
 STORED = ["Cache-Control", "Content-Disposition", "Content-Encoding", "Content-Language", "Content-Type", "x-amz-meta-a"]
@@ -55,7 +55,7 @@ class Parity(WithBucket):
         for letter, method in zip("rwd", ["GET", "PUT", "DELETE"]):
             statuses = []
             for api in [native, s3]:
-                self.assertEqual(exchange("PUT", url, [("Authorization", f"Bearer {node.admin_token()}")], b"1").status // 100, 2)
+                self.assertEqual(native("PUT", url, node.admin_key(), body=b"1").status // 100, 2)
                 statuses.append(api(method, url, pair, lines).status)
             verdicts = {{200: True, 204: True, 401: False, 403: False}[status] for status in statuses}
             self.assertEqual(len(verdicts), 1, f"{method}: {statuses}")
@@ -71,37 +71,49 @@ class Parity(WithBucket):
             with self.subTest(flags=node.flags, client=name):
                 self.assertEqual([self.rights(node, bucket, pair, lines) for bucket in [private, public]], expected)
 
-    def test_an_issued_pair_has_the_same_rights_at_both_apis(self):
-        def pair(may):
-            issued = self.a.ask("POST", f"/tokens?s3=true&may={may}")
-            return issued["id"], issued["secret"]
-
-        revoked = pair("read,write,delete")
-        self.a.ask("DELETE", f"/tokens/{revoked[0]}")
+    def test_a_key_has_the_same_rights_at_both_apis(self):
         self.check(self.a, [
-            ("read", pair("read"), REMOTE, "r", "r"),
-            ("write", pair("write"), REMOTE, "w", "rw"),
-            ("delete", pair("delete"), REMOTE, "d", "rd"),
-            ("admin", pair("admin"), REMOTE, "rwd", "rwd"),
-            ("revoked", revoked, REMOTE, "", "r"),
+            ("local", None, [], "", "r"),
+            ("remote", None, REMOTE, "", "r"),
+            ("root", (KEY, SECRET), REMOTE, "rwd", "rwd"),
+            ("read", self.a.issue("read"), REMOTE, "r", "r"),
+            ("write", self.a.issue("write"), REMOTE, "w", "rw"),
+            ("create", self.a.issue("create"), REMOTE, "", "r"),
+            ("delete", self.a.issue("delete"), REMOTE, "d", "rd"),
+            ("admin", self.a.issue("admin"), REMOTE, "rwd", "rwd"),
+            ("another bucket", self.a.issue(f"admin:{self.bucket}"), REMOTE, "", "r"),
         ])
 
-    def test_every_kind_of_node_treats_a_client_the_same_at_both_apis(self):
-        # Flags, whether the node has a key pair, and the rights of a local and of a remote client in a private bucket.
-        for flags, has_pair, local, remote in [
-            ([], False, "rwd", "rwd"),
-            ([], True, "r", "r"),
-            (["--closed"], False, "rwd", ""),
-            (["--closed"], True, "", ""),
-            (["--closed", "--private"], False, "rwd", ""),
-            (["--closed", "--public-url", "https://files.example.org"], False, "", ""),
-            (["--closed", "--open-clients"], False, "rwd", "rwd"),
-            (["--closed", "--open-clients"], True, "r", "r"),
-        ]:
-            node = Node(*flags, has_pair=has_pair)
-            table = [("local", None, [], local, local or "r"), ("remote", None, REMOTE, remote, remote or "r")]
-            self.check(node, table + has_pair * [("own pair", (KEY, SECRET), REMOTE, "rwd", "rwd")])
+    def test_a_node_without_a_root_key_treats_a_client_the_same_at_both_apis(self):
+        for flags, rights in [([], "rwd"), (["--closed"], "")]:
+            node = Node(*flags, has_root_key=False)
+            self.check(node, [("anonymous", None, lines, rights, rights or "r") for lines in [[], REMOTE]])
             node.kill()
+
+    def test_shared_caches_may_keep_only_public_objects(self):
+        def caching(answer, status=200):
+            self.assertEqual(answer.status, status)
+            return answer.getheader("Cache-Control"), answer.getheader("Expires")
+
+        stored, private, root = ("public, max-age=60", FUTURE), ("private, no-cache", None), (KEY, SECRET)
+        tag = s3("PUT", self.url, root, [*zip(["Cache-Control", "Expires"], stored)]).getheader("ETag")
+        self.assertEqual([caching(api("GET", self.url, root)) for api in [native, s3]], [private] * 2)
+        self.assertEqual(caching(s3("GET", self.url, root, [("If-None-Match", tag)]), 304), private)
+        self.assertEqual(caching(s3("GET", f"{self.a.url}/{self.bucket}", root)), private)
+        self.assertEqual(caching(s3("GET", self.url + "-missing", root), 404), ("no-store", None))
+        for version in ["s3", "s3v4"]:
+            sign = client(self.a.url, signature_version=version).generate_presigned_url
+            for more in [{}, {"ResponseCacheControl": "public", "ResponseExpires": FUTURE}]:
+                self.assertEqual(caching(send("GET", sign("get_object", {**self.at, **more}))), private)
+            self.assertEqual(caching(send("HEAD", sign("head_object", self.at))), private)
+        metadata = s3("HEAD", self.url, root)
+        self.assertEqual((caching(metadata), metadata.getheader("Vary")), (stored, "Authorization, Origin"))
+
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?public=true&listable=true")
+        self.assertEqual([caching(native("GET", self.url, None)), caching(s3("GET", self.url, root))], [stored] * 2)
+        self.assertEqual(caching(s3("GET", self.url, root, [("If-None-Match", tag)]), 304), stored)
+        for url in [self.url, f"{self.a.url}/{self.bucket}/"]:
+            self.assertEqual(caching(s3("GET", url, None)), ("no-store", None))
 
     def test_the_same_headers_make_the_same_object(self):
         for lines, stored in [
@@ -115,7 +127,7 @@ class Parity(WithBucket):
                 with self.subTest(api=api.__name__, lines=str(lines)[:60]):
                     url = f"{self.url}-{uuid.uuid4().hex}"
                     written = api("PUT", url, (KEY, SECRET), [*lines, ("Content-Type", "image/png")], b"1")
-                    read = s3("GET", url, (KEY, SECRET))
+                    read = s3("HEAD", url, (KEY, SECRET))
                     found = {name: read.getheader(name) for name in STORED if read.getheader(name)}
                     if stored is None:
                         self.assertEqual((written.status, read.status), (400, 404))
