@@ -71,7 +71,7 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
     browser.go(&node.url("/"));
     browser.says("main", "No blobs yet");
     node.revoke(&key);
-    browser.press("Buckets");
+    browser.js("location.hash = '#/buckets'", vec![]);
     browser.says(".signin .warning", "This key was revoked");
     assert_eq!(browser.js("return localStorage.length", vec![]), 0);
 }
