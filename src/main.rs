@@ -8,7 +8,7 @@ use actix_web::rt::{System, SystemRunner};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use gossip_cdn_cli::{ClientCommand, USAGE};
-use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig};
+use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig, ROOT_KEY_HELP};
 use gossip_cdn_daemon::{self as daemon, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
@@ -34,7 +34,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a node
-    #[command(after_help = "Example: gossip-cdn node --listen 127.0.0.1:7701 --data ./node-1 --bootstrap http://127.0.0.1:7700")]
+    #[command(after_help = format!("Example: gossip-cdn node --listen 127.0.0.1:7701 --data ./node-1\n\n{ROOT_KEY_HELP}"))]
     Node(Box<NodeArgs>),
     /// Run a bootstrap node, which introduces new nodes to a network
     #[command(after_help = "Example: gossip-cdn bootstrap --listen 127.0.0.1:7700 --data ./bootstrap")]

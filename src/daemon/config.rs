@@ -9,39 +9,43 @@
 mod demo;
 mod flags;
 mod hosts;
+mod join;
 mod lan;
 mod remote_tier;
+mod root_key;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fmt, io};
 
 use clap::Args;
 pub use demo::DemoConfig;
 pub use flags::NodeArgs;
 use flags::read_file;
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
-use gossip_cdn_protocol::model::admission::{self, Invitation};
-use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
 use gossip_cdn_protocol::model::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::model::object;
+use gossip_cdn_runtime::enrolment::Password;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
 use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
-use gossip_cdn_service::auth::FAILED_LOGINS;
-use gossip_cdn_service::auth::{DEMO_SECRET, RootKey};
+use gossip_cdn_service::auth::{FAILED_LOGINS, RootKey};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
+pub use join::Join;
 pub use lan::LanSetting;
 use rustls::pki_types::DnsName;
 
 pub use self::remote_tier::{Provider, RemoteTierConfig};
+pub use self::root_key::{ConfiguredKey, ROOT_KEY_HELP};
 use crate::acme::{self, AcmeSettings};
+use crate::address::Advertised;
 
 /// Default address of the bootstrap node.
 pub const BOOTSTRAP: &str = "http://127.0.0.1:7700";
@@ -98,8 +102,8 @@ pub struct NodeConfig {
     pub bootstrap_unsaid: bool,
     /// Whether to found a closed network, if the node belongs to none.
     pub closed: bool,
-    /// The invitation to a closed network, or why it cannot be read. A node that has joined does not need it any more.
-    pub join: Option<Result<Invitation, ConfigError>>,
+    /// How to join a closed network, or why `--join` cannot be used. A node that has joined does not need it any more.
+    pub join: Option<Result<Join, ConfigError>>,
     /// The base URL under which other nodes reach this one, if it does not follow from `listen`.
     pub advertise: Option<String>,
     /// The public base URL of this node, if it has a fixed one.
@@ -122,13 +126,13 @@ pub struct NodeConfig {
     pub sites: BTreeMap<String, String>,
     /// Other origins whose pages may write here.
     pub allow_origin: Vec<String>,
-    /// An access key and its secret, with which clients may read, write and delete.
-    pub root_key: Option<RootKey>,
-    /// A bucket that S3 clients need not create.
-    pub bucket: Option<String>,
+    /// The key that locks the node.
+    pub key: Option<ConfiguredKey>,
+    /// The buckets that S3 clients need not create.
+    pub buckets: Vec<String>,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
-    /// Whether the node takes tokens that come by plain HTTP from public addresses.
+    /// Whether the node accepts keys that come by plain HTTP from public addresses.
     pub plain_keys: bool,
     /// Why the node takes a new key, if it does.
     pub new_key: Option<NewKey>,
@@ -162,6 +166,8 @@ pub struct NodeConfig {
     pub log_format: LogFormat,
     /// Filter of the log.
     pub log: String,
+    /// Risks in the configuration, which the node logs when it starts.
+    pub warnings: Vec<String>,
 }
 
 impl Default for NodeConfig {
@@ -176,10 +182,11 @@ impl NodeConfig {
     pub fn resolve(flags: NodeArgs, by_hand: impl Fn(&str) -> bool) -> Result<Self, ConfigError> {
         let file = flags.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let closed = flags.closed || file.closed;
-        let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| invitation(given));
         let remote_tier = flags.payloads.as_deref().or(file.payloads.as_deref()).map(RemoteTierConfig::new).transpose()?;
-        // The key of an object store must not give rights at this node.
-        let own = |value: Option<String>, name| value.filter(|_| remote_tier.is_none() || by_hand(name));
+        let key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
+        let has_root_key = key.as_ref().is_some_and(|key| key.root.is_some());
+        let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| Join::read(given, has_root_key));
+        let warnings = warnings(&flags, &by_hand, &file, key.is_some());
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
@@ -217,8 +224,8 @@ impl NodeConfig {
             hosts,
             sites,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
-            root_key: key_pair(own(flags.s3_key, "s3_key").or(file.s3_key), own(flags.s3_secret, "s3_secret").or(file.s3_secret))?,
-            bucket: flags.s3_bucket.or(file.s3_bucket).filter(|name| !name.is_empty()),
+            key,
+            buckets: stronger(flags.s3_bucket, file.s3_bucket).iter().flat_map(|names| names.split_whitespace()).map(Into::into).collect(),
             public_blobs: flags.public_blobs || file.public_blobs,
             plain_keys: flags.plain_keys || file.plain_keys,
             new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
@@ -252,13 +259,28 @@ impl NodeConfig {
             workers: workers.map(|workers| within("--workers", workers, 1, WORKERS_MOST)).transpose()?,
             log_format: flags.log_format.or(file.log_format).unwrap_or_default(),
             log: flags.log.or(file.log).unwrap_or_else(|| "info".into()),
+            warnings,
         };
         config.check().map(|()| config)
     }
 
-    /// The invitation to a closed network, if there is one that can be read.
-    pub fn invitation(&self) -> Option<&Invitation> {
-        self.join.as_ref()?.as_ref().ok()
+    /// Whether the configuration locks the node. A node of a closed network is locked in any case.
+    pub fn locks(&self) -> bool {
+        self.key.is_some() || self.closed || self.join.is_some()
+    }
+
+    /// The bootstrap nodes that the operator has named, without the default one.
+    pub fn named_bootstraps(&self) -> &[String] {
+        if self.bootstrap_unsaid { &[] } else { &self.bootstrap }
+    }
+
+    /// The root key, in the form with which nodes prove to each other that they have it.
+    pub fn password(&self) -> Option<Password> {
+        self.root_key().map(|key| Password::new(&key.id, key.secret.reveal()))
+    }
+
+    fn root_key(&self) -> Option<&RootKey> {
+        self.key.as_ref()?.root.as_ref()
     }
 
     /// Checks what a range alone cannot express.
@@ -268,7 +290,7 @@ impl NodeConfig {
         }
         check_names(&self.cluster, &self.hosts)?;
         hosts::check(self)?;
-        if let Some(name) = self.bucket.as_ref().filter(|name| !object::is_bucket_name(name)) {
+        if let Some(name) = self.buckets.iter().find(|name| !object::is_bucket_name(name)) {
             return Err(ConfigError(format!("--s3-bucket (S3_BUCKET) {name:?}: {}", object::ObjectError::Bucket)));
         }
         if self.placement.zone.as_ref().is_some_and(|zone| !(1..=MAX_ZONE).contains(&zone.len())) {
@@ -300,17 +322,11 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// A warning for the operator about what anybody who reaches this machine over a network can do. `closed`: the node
-    /// belongs to a closed network.
-    pub fn exposure(&self, closed: bool) -> Option<&'static str> {
-        (!closed && !self.listen.ip().is_loopback()).then_some("anybody who reaches this address can read, write and delete")
-    }
-
-    /// The settings of the public routes. `advertised` is the base URL under which other nodes reach this one;
-    /// `closed`: it belongs to a closed network.
-    pub fn http_settings(&self, advertised: &str, closed: bool, admin_key: Option<AdminKey>) -> Settings {
+    /// The settings of the public routes. `closed`: the node belongs to a closed network.
+    pub(crate) fn http_settings(&self, advertised: &Advertised, closed: bool, admin_key: Option<AdminKey>) -> Settings {
         Settings {
-            address: advertised.into(),
+            address: advertised.url.clone(),
+            is_address_unknown: advertised.is_unknown,
             public_url: self.public_url.clone(),
             cluster: self.cluster.clone(),
             limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
@@ -318,9 +334,10 @@ impl NodeConfig {
             max_requests: self.max_connections.or_else(|| closed.then(default_max_connections)).map(|most| most / 2),
             failed_logins: self.failed_logins,
             is_locked: closed,
+            is_exposed: !closed && !self.listen.ip().to_canonical().is_loopback(),
             public_blobs: self.public_blobs,
-            root_key: self.root_key.clone(),
-            bucket: self.bucket.clone(),
+            root_key: self.root_key().cloned(),
+            buckets: self.buckets.clone(),
             plain_keys: self.plain_keys,
             client_timeout: self.client_timeout,
             sites: self.sites.clone(),
@@ -360,16 +377,25 @@ impl BootstrapConfig {
     }
 }
 
-fn key_pair(key: Option<String>, secret: Option<String>) -> Result<Option<RootKey>, ConfigError> {
-    match [key, secret].map(|text| text.filter(|text| !text.is_empty())) {
-        [None, None] => Ok(None),
-        // Somebody tried the demo in this shell. Everybody knows that secret, so it must not give rights.
-        [Some(_), Some(secret)] if secret == DEMO_SECRET => Ok(None),
-        [Some(key), Some(secret)] => Ok(Some(RootKey { id: key, secret: Secret::new(secret) })),
-        _ => Err(ConfigError(
-            "--s3-key (AWS_ACCESS_KEY_ID) and --s3-secret (AWS_SECRET_ACCESS_KEY) must be used together: give both, or neither".into(),
-        )),
-    }
+/// Warnings about secrets that other users of the machine can read, and about variables that do not lock the node.
+fn warnings(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs, has_key: bool) -> Vec<String> {
+    let has_invitation = |layer: &NodeArgs| layer.join.as_deref().and_then(join::invitation_in).is_some();
+    let is_readable = |path: &&PathBuf| std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0);
+    let readable = flags.config.as_ref().filter(is_readable).filter(|_| file.root_secret.is_some() || has_invitation(file));
+    let listed = "other users of this machine can see the invitation in the process list; pass it to --join in a file instead";
+    let warnings = [
+        readable
+            .map(|path| format!("{} contains a secret, and all users of this machine can read it; run chmod o-r on it", path.display())),
+        (by_hand("join") && has_invitation(flags)).then(|| listed.to_owned()),
+        (flags.key_variables.has_demo_key && !has_key)
+            .then(|| "ignoring AWS_ACCESS_KEY_ID: the demo's key cannot be a root key".to_owned()),
+        flags.key_variables.names().filter(|_| !has_key).map(|names| {
+            format!(
+                "with --payloads, the node takes no root key from {names}; to set one, use GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET"
+            )
+        }),
+    ];
+    warnings.into_iter().flatten().collect()
 }
 
 /// The bootstrap nodes from the strongest layer that has `bootstrap` or `no_bootstrap`; `None` if none has.
@@ -388,18 +414,6 @@ fn bootstraps(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs)
         }
     }
     Ok(None)
-}
-
-/// An invitation, or the one in a file. Either may be the whole command that `invite` prints.
-fn invitation(given: &str) -> Result<Invitation, ConfigError> {
-    let within = |text: &str| text.split_whitespace().find(|word| word.starts_with(admission::FORMAT)).map(str::to_owned);
-    let bad = |error| ConfigError(format!("--join {given}: {error}; expected an invitation, or a file that contains one"));
-    let text = match within(given) {
-        Some(text) => text,
-        None if given == "-" => within(&io::read_to_string(io::stdin()).map_err(bad)?).unwrap_or_default(),
-        None => within(&std::fs::read_to_string(given).map_err(bad)?).unwrap_or_default(),
-    };
-    text.parse().map_err(|fault| ConfigError(format!("--join: {fault}")))
 }
 
 /// The certificate that the node is to get by itself.
@@ -462,7 +476,8 @@ mod tests {
         let words = std::iter::once("node").chain(line.split(' ').filter(|word| !word.is_empty()));
         let command = Cli::command().mut_args(|argument| argument.env(None::<&str>));
         let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
-        let cli = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
+        let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
+        cli.node.key_variables = root_key::KeyVariables::default();
         let by_hand = |name: &str| matches.value_source(name) == Some(clap::parser::ValueSource::CommandLine);
         NodeConfig::resolve(cli.node, by_hand).map_err(|error| error.to_string())
     }
@@ -501,8 +516,6 @@ mod tests {
             Cli::command().get_arguments().filter(|argument| !["help", "restored", "new_key"].contains(&argument.get_id().as_str()))
         {
             let name = match argument.get_id().as_str() {
-                "s3_key" => "AWS_ACCESS_KEY_ID".to_owned(),
-                "s3_secret" => "AWS_SECRET_ACCESS_KEY".to_owned(),
                 "s3_bucket" => "S3_BUCKET".to_owned(),
                 other => format!("GOSSIP_CDN_{}", other.to_uppercase()),
             };
@@ -574,6 +587,9 @@ mod tests {
             ("--host a=one --host A=two", "--host"),
             ("--host a=site --advertise http://a:1", "--host"),
             ("--allow-origin example.org", "--allow-origin"),
+            ("--s3-bucket app,B", "S3_BUCKET"),
+            ("--s3-secret long-secret", "unexpected argument"),
+            ("--root-secret long-secret", "unexpected argument"),
             ("--config /nowhere/file", "--config"),
             ("--listen 7701", "--listen"),
             ("--reserve lots", "--reserve"),
@@ -610,17 +626,19 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_is_read_from_the_flag_a_file_or_the_command_that_was_printed() {
-        let secret = admission::OwnerKey::of_founder([1; 32]);
-        let entrance = admission::Entrance::new(gossip_cdn_protocol::NodeId::from_public_key(&[1; 32]), "http://a:1".into());
-        let text = secret.invite([2; 32], gossip_cdn_protocol::WallTime(1), 1, vec![entrance]).to_string();
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("invitation");
-        std::fs::write(&path, format!("gossip-cdn node --join {text}\n")).unwrap();
-        for given in [text.clone(), format!("gossip-cdn node --join {text}"), path.display().to_string()] {
-            assert_eq!(invitation(&given).map(|invitation| invitation.to_string()), Ok(text.clone()));
+    fn a_secret_that_other_users_can_read_causes_a_warning() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let warnings = |toml: &str, mode| {
+            std::fs::write(&file, toml).unwrap();
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
+            resolve(&format!("--config {}", file.path().display())).unwrap().warnings.concat()
+        };
+        for secret in ["root_key = \"root\"\nroot_secret = \"long-secret\"", "join = \"gcdn1x\""] {
+            assert!(warnings(secret, 0o644).contains("chmod"));
+            assert_eq!(warnings(secret, 0o640), "");
         }
-        std::fs::write(&path, "nothing").unwrap();
-        assert!(invitation(path.to_str().unwrap()).is_err() && invitation("gcdn1x").is_err() && invitation("/none").is_err());
+        assert_eq!(warnings("join = \"http://a:1\"", 0o644), "");
+        assert!(resolve("--join gcdn1x").unwrap().warnings.concat().contains("process list"));
+        assert_eq!(resolve("--join /invitation").unwrap().warnings.concat(), "");
     }
 }

@@ -9,15 +9,17 @@
 //! and then pending commits finish. The core tells other nodes that this node is leaving. Finally, the store is closed.
 
 pub mod acme;
+mod address;
 pub mod config;
 mod demo;
+mod enrolment;
 mod open_files;
 mod remote_tier;
 mod router;
 
 use std::future::Future;
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+use std::net::{SocketAddr, SocketAddrV4, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,14 +30,12 @@ use actix_web::App;
 use actix_web::dev::ServerHandle;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data};
-use futures_util::future::join_all;
 use gossip_cdn_http as http;
-use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Node, NodeId, PublicKey, StoreError, node};
 use gossip_cdn_runtime::driver::{self, Driver, Handle};
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
-use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key, public_invitation};
+use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key};
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::clock::{self, Clock};
@@ -46,7 +46,7 @@ use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::multipart::MultipartUploads;
 use gossip_cdn_service::{Service, Settings, jobs};
-use gossip_cdn_store::{Degraded, Identity, OpenError, Options, Scrub, Scrubber, Store, Writer};
+use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Writer};
 use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
 use tokio::sync::oneshot;
@@ -55,13 +55,11 @@ use tokio_util::task::TaskTracker;
 
 pub use self::demo::{RunningDemo, run_demo};
 use crate::acme::{Renewed, Renewer};
+use crate::address::Advertised;
 use crate::config::NodeConfig;
 
 /// How long requests in flight may take after a stop was requested.
 const DRAIN: Duration = Duration::from_secs(10);
-
-/// How often a starting node checks whether the network is up.
-const NETWORK: Duration = Duration::from_secs(2);
 
 /// How long commits in flight may take: a few fsyncs of a slow disk.
 const COMMITS: Duration = Duration::from_secs(3);
@@ -249,15 +247,11 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let certificate = certificate.map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
     let listener = serve::listen(config.listen).map_err(StartError::Listen)?;
     let address = listener.local_addr()?;
-    let advertised = advertised(&config, address).await?;
-    // Open the network before the data folder, so that a failed start leaves the folder unchanged.
-    let lan = config.lan.map(|lan| open_lan(lan, address, &advertised)).transpose()?;
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
-    let (store, writer) = open(&config, dir.clone()).await?;
-    check_credentials(&config, &store.identity())?;
-    if let Some(exposure) = config.exposure(store.identity().node_credentials.is_some()) {
-        tracing::warn!(%address, "{exposure}");
-    }
+    let ((store, writer), (advertised, lan)) = Box::pin(open(&config, address, &dir)).await?;
+    let credentials = store.identity().node_credentials;
+    let settings = config.http_settings(&advertised, credentials.is_some(), admin_key(&dir, &store.identity()));
+    log_access(&config, &settings);
     let health = Health::default();
     let writer = spawn_writer(move || writer.run(), health.vital())?;
     let id = store.identity().id;
@@ -269,12 +263,13 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
     let core = node::Config {
-        bootstraps: if config.bootstrap_unsaid && store.identity().node_credentials.is_some() { vec![] } else { config.bootstrap.clone() },
+        bootstraps: if config.bootstrap_unsaid && credentials.is_some() { vec![] } else { config.bootstrap.clone() },
         cluster: config.cluster.clone(),
-        address: advertised.clone(),
+        address: advertised.url.clone(),
         heartbeats: lan.is_some(),
         placement: config.placement.clone(),
-        found: config.found,
+        // Only the node that has created a closed network has no entrances.
+        found: config.found || config.key.is_some() && credentials.is_some_and(|credentials| credentials.entrances.is_empty()),
         standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
         voters: config.voters,
         credentials: store.identity().credentials(),
@@ -283,13 +278,12 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
-    let settings = config.http_settings(&advertised, store.identity().node_credentials.is_some(), admin_key(&dir, &store.identity()));
     let (server, streams, uploads) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
     spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(uploads, wall));
     if let Some(renewer) = renewer {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
     }
-    tracing::info!(node = %id, %address, %advertised, open_files, "serving");
+    tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
     Ok(RunningNode { id, address, server, streams, driver: handle, ended, tasks, arbiters, store, writer })
 }
 
@@ -311,50 +305,38 @@ fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> R
     segment.and_then(Lan::open).map_err(|error| StartError::Lan(address, error))
 }
 
-async fn open(config: &NodeConfig, dir: PathBuf) -> Result<(Store, Writer), StartError> {
-    if !dir.exists() {
-        // An unmounted disk looks the same.
-        tracing::info!(dir = %dir.display(), "no data folder was found; starting as a new node");
-    }
-    let options = Options {
-        cluster: config.cluster.clone(),
-        cache_bytes: config.cache_bytes,
-        reserve: config.reserve,
-        space: config.space,
-        fresh_key: clock::entropy()?,
-        new_key: config.new_key,
-        entry: entry(config, Store::is_new(&dir)).await?,
+/// Opens the data folder and the network.
+async fn open(config: &NodeConfig, listening: SocketAddr, dir: &Path) -> Result<((Store, Writer), (Advertised, Option<Lan>)), StartError> {
+    let network = async |store: Option<&Store>| {
+        let advertised = address::advertised(config, listening, store).await?;
+        let lan = config.lan.map(|lan| open_lan(lan, listening, &advertised.url)).transpose()?;
+        Ok::<_, StartError>((advertised, lan))
     };
-    let opening = spawn_blocking(move || Store::open(&dir, options));
-    Ok(opening.await.map_err(std::io::Error::other)??)
+    // The network comes first, so that a failed start leaves the folder unchanged, unless the members in the folder are
+    // needed to choose an address.
+    let needs_members = config.advertise.is_none() && listening.ip().is_unspecified() && !Store::is_new(dir);
+    let early = if needs_members { None } else { Some(network(None).await?) };
+    let opened = enrolment::open(config, dir).await?;
+    let network = if let Some(early) = early { early } else { network(Some(&opened.0)).await? };
+    Ok((opened, network))
 }
 
-/// How the node comes into a closed network, if at all. Only a new node takes a public invitation, so a bootstrap node
-/// cannot move a node with data into another network.
-async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
-    if config.closed {
-        return Ok(Some(Enrolment::Found(OwnerKey::of_founder(clock::entropy()?))));
+/// Logs who can use the node.
+fn log_access(config: &NodeConfig, settings: &Settings) {
+    match &config.key {
+        Some(key) if key.root.is_some() => tracing::info!(id = key.id, "the node is locked; its root key is in {}", key.source),
+        Some(key) => tracing::warn!(id = key.id, "the key in {} is an issued key: it locks the node, but is not a root key", key.source),
+        None => {}
     }
-    if config.join.is_some() || !is_new {
-        return Ok(config.invitation().cloned().map(Enrolment::Invited));
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
     }
-    let answers = join_all(config.bootstrap.iter().map(|address| public_invitation(address))).await;
-    let best = answers.into_iter().flatten().min_by_key(Result::is_err);
-    Ok(best.transpose().map_err(StartError::Config)?.map(Enrolment::Invited))
-}
-
-/// Refuses an invitation that cannot be read, unless the node has joined already, and warns if the node needs a new
-/// one.
-fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
-    let Some(node_credentials) = &identity.node_credentials else {
-        return config.join.clone().transpose().map(|_| ()).map_err(|fault| StartError::Config(fault.to_string()));
-    };
-    if !node_credentials.admission.admits(node_credentials.network, PublicKey(identity.public)) {
+    if settings.is_exposed {
         tracing::warn!(
-            "this node's key has changed, and the network does not recognise the new key: restart the node once with a new invitation (--join)"
+            address = %config.listen,
+            "this node is open: anybody who can reach it can read, write and delete everything; see \"Root key\" in `gossip-cdn node --help`"
         );
     }
-    Ok(())
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the place that makes threads")]
@@ -434,7 +416,14 @@ fn serve(
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
     let (uploads, proxies) = (service().multipart, config.trusted_proxies.clone());
     let state = Data::new(http::State::new(scrub));
-    let peers = Data::new(PeerContext::new(store.clone(), driver.clone(), config.cluster.clone(), Arc::clone(&state.strangers), tasks));
+    let peers = Data::new(PeerContext::new(
+        store.clone(),
+        driver.clone(),
+        config.cluster.clone(),
+        Arc::clone(&state.strangers),
+        tasks,
+        config.password(),
+    ));
     let streams = state.streams.clone();
     let public_host = config.public_url.as_deref().and_then(host_of);
     let certified_host = config.acme.as_ref().map(|acme| acme.name.clone());
@@ -485,57 +474,6 @@ fn tls(for_nodes: ServerConfig, peers: Data<PeerContext>, certificate: Option<Ce
 /// The wall clock, for times that people see.
 fn wall() -> gossip_cdn_protocol::WallTime {
     Clock::new().now().wall
-}
-
-/// The base URL under which other nodes reach this one. If the network has to show it, waits for the network: names may
-/// not resolve yet after a power cut.
-async fn advertised(config: &NodeConfig, listening: SocketAddr) -> Result<String, StartError> {
-    if let Some(advertise) = &config.advertise {
-        return Ok(advertise.trim_end_matches('/').to_owned());
-    }
-    if !listening.ip().is_unspecified() {
-        return Ok(format!("http://{listening}"));
-    }
-    // Connecting a datagram socket sends nothing, but makes the system choose the local address for that destination.
-    let is_closed = config.closed || config.join.is_some();
-    let bootstraps = config.bootstrap.iter().filter(|_| !(config.bootstrap_unsaid && is_closed));
-    let known =
-        bootstraps.chain(config.invitation().into_iter().flat_map(|invitation| &invitation.entrances).map(|entrance| &entrance.address));
-    let known = known.map(|url| url.split_once("://").map_or(url.as_str(), |(_, authority)| authority).to_owned());
-    let others: Vec<String> = known.chain(config.lan.map(|lan| lan.to_string())).collect();
-    if others.is_empty() {
-        return Err(StartError::Config(format!(
-            "--listen {listening} is a wildcard address, and without a bootstrap node or --lan the node cannot detect \
-             its own address: set it with --advertise"
-        )));
-    }
-    let mut is_told = false;
-    loop {
-        let asked = others.clone();
-        // The system's name lookup can block.
-        let found = spawn_blocking(move || asked.iter().find_map(|authority| towards(authority, listening.is_ipv4()))).await;
-        if let Some(ip) = found.map_err(std::io::Error::other)? {
-            let address = SocketAddr::new(ip, listening.port());
-            tracing::info!(%address, "listening on all interfaces; advertising the address with a route to the bootstrap node or \
-                the local network");
-            return Ok(format!("http://{address}"));
-        }
-        if !is_told {
-            tracing::warn!(
-                "no route to {} yet, so the address to advertise is unknown; waiting for a route (--advertise sets the address)",
-                others.join(" or ")
-            );
-            is_told = true;
-        }
-        tokio::time::sleep(NETWORK).await;
-    }
-}
-
-/// The address of this machine that leads to `authority`, whose port is 80 unless it names another.
-fn towards(authority: &str, is_ipv4: bool) -> Option<IpAddr> {
-    let socket = UdpSocket::bind(if is_ipv4 { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-    socket.connect(authority).or_else(|_| socket.connect(format!("{authority}:80"))).ok()?;
-    socket.local_addr().ok().map(|address| address.ip())
 }
 
 #[cfg(test)]

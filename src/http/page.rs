@@ -43,6 +43,9 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this page, enable \
     JavaScript and sign in with an access key.</p>";
 
+/// The warning of an open node that listens beyond loopback.
+const EXPOSED: &str = "<p class=\"warning\">This node is open: anybody who can reach it can read, write and delete everything.</p>";
+
 const FOOT: &str = "<a href=\"/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 /// The footer of a locked node. A link cannot send a key, so the status and the metrics would not open.
 const LOCKED_FOOT: &str = "<a href=\"/openapi.json\">API</a>";
@@ -73,6 +76,7 @@ async fn content(service: &Service, origin: &str) -> Result<String, Error> {
     let blobs: Vec<BlobResponse> = list.entries.iter().filter_map(|(blob, record)| describe(origin, *blob, record, now)).collect();
     let parts = [
         head(&status, service.store.usage().live_blobs),
+        if service.settings.is_exposed { EXPOSED.to_owned() } else { String::new() },
         form(service, origin),
         newest(&blobs, list.next.is_some()),
         buckets(service)?,

@@ -12,6 +12,7 @@
 //!    below the minimum rate ([`Pace`]) is disconnected, which frees the thread and the buffers for other transfers.
 
 mod bodies;
+mod enrolment;
 mod errors;
 mod handshakes;
 
@@ -48,6 +49,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout_at;
 
 use crate::driver::Handle;
+use crate::enrolment::{BEGIN, PROVE, Password};
 use crate::peers::{Pace, frame_head};
 
 /// How much of an encoded payload goes to the network at once.
@@ -71,6 +73,9 @@ pub struct PeerContext {
     pub strangers: Arc<Strangers>,
     /// Runs transfers outside their connections.
     pub tasks: Tasks,
+    /// Derived from the root key, with which new nodes ask for an invitation.
+    password: Option<Password>,
+    attempts: enrolment::Attempts,
     is_closed: bool,
     handshakes: Handshakes,
     bodies: Bodies,
@@ -85,7 +90,7 @@ impl PeerContext {
     }
 
     /// Makes a context for the node of that store.
-    pub fn new(store: Store, driver: Handle, cluster: String, strangers: Arc<Strangers>, tasks: Tasks) -> Self {
+    pub fn new(store: Store, driver: Handle, cluster: String, strangers: Arc<Strangers>, tasks: Tasks, password: Option<Password>) -> Self {
         let [sending, sending_to_guests] = [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
         let is_closed = store.identity().node_credentials.is_some();
         Self {
@@ -94,6 +99,8 @@ impl PeerContext {
             cluster,
             strangers,
             tasks,
+            password,
+            attempts: enrolment::Attempts::default(),
             is_closed,
             handshakes: Handshakes::default(),
             bodies: Bodies::default(),
@@ -145,6 +152,8 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     // With a scope, other requests pass all these routes by one comparison.
     let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
     scope = scope.route("/payload", web::post().to(on_payload)).route("/payloads", web::post().to(on_payloads));
+    scope = scope.route(&format!("/{BEGIN}"), web::post().to(enrolment::on_begin));
+    scope = scope.route(&format!("/{PROVE}"), web::post().to(enrolment::on_proof));
     for &kind in Kind::ALL {
         let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| async move {
             on_call(kind, &request, body, &context).await
@@ -156,7 +165,7 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
 
 /// The peer routes and their methods, for answering 405.
 pub fn routes() -> Vec<(String, Vec<Method>)> {
-    let names = Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads"]);
+    let names = Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", BEGIN, PROVE]);
     names.map(|name| (format!("/gossip/{name}"), vec![Method::POST])).collect()
 }
 

@@ -11,6 +11,7 @@
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called over plain HTTP.
 
 mod connector;
+mod enrolment;
 pub mod lan;
 mod relay;
 pub mod reports;
@@ -40,6 +41,7 @@ use gossip_cdn_store::{Identity, Store};
 use serde::{Deserialize, Serialize};
 
 use self::connector::{AnotherNode, connector, url};
+pub use self::enrolment::{EnrolmentError, ask_for_invitation};
 pub use self::relay::Relay;
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
 

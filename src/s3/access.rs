@@ -127,9 +127,9 @@ impl Call {
         if self.header("x-amz-expected-bucket-owner").is_some_and(|owner| Some(owner) != self.owner().id.as_deref()) {
             return Err(api_error!(AccessDenied, "The bucket owner does not match the expected owner in the request."));
         }
-        // The node makes this bucket at its first use. At the start it may not have heard yet that the bucket is there.
-        if let Some(first) = self.service.settings.bucket.as_deref().filter(|first| bucket.is_none_or(|bucket| bucket == *first)) {
-            Box::pin(self.service.buckets.make(&Principal::Admin, first)).await?;
+        // The node creates these buckets on first use. At the start it may not have heard yet that they exist.
+        for name in self.service.settings.buckets.iter().filter(|name| bucket.is_none_or(|bucket| bucket == *name)) {
+            Box::pin(self.service.buckets.make(&Principal::Admin, name)).await?;
         }
         if let Some(id) = self.parameter("uploadId").filter(|_| FORWARDED.contains(&operation)) {
             Box::pin(forward::pass_on(self, id)).await?;

@@ -16,6 +16,8 @@ pub struct StatusResponse {
     pub cluster: String,
     /// Whether only invited nodes can join the network.
     pub closed: bool,
+    /// Whether the node is open and listens beyond loopback, so that anybody who reaches it can read, write and delete.
+    pub exposed: bool,
     /// The most recent reason that another node gave for rejecting this node, or null if this node is accepted.
     pub refused: Option<String>,
     /// The node's software version.

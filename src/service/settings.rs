@@ -13,6 +13,8 @@ use crate::blobs::Limits;
 pub struct Settings {
     /// The base URL under which other nodes reach this one.
     pub address: String,
+    /// Whether the node has found no address of its own, so that `address` is only the loopback address.
+    pub is_address_unknown: bool,
     /// The base URL of links; if `None`, links use the one that each client uses.
     pub public_url: Option<String>,
     /// The cluster.
@@ -25,6 +27,8 @@ pub struct Settings {
     pub failed_logins: u32,
     /// Whether clients need a key. A node is locked exactly when it belongs to a closed network.
     pub is_locked: bool,
+    /// Whether the node is open and listens on another address than loopback.
+    pub is_exposed: bool,
     /// The key in the data folder; `None` on an open node, or if the file could not be written.
     pub admin_key: Option<AdminKey>,
     /// The key from the node's configuration.
@@ -33,8 +37,8 @@ pub struct Settings {
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.
     pub plain_keys: bool,
-    /// A bucket that S3 clients need not create.
-    pub bucket: Option<String>,
+    /// The buckets that S3 clients need not create.
+    pub buckets: Vec<String>,
     /// How long to wait for clients.
     pub client_timeout: ClientTimeout,
     /// The buckets that have host names of their own, by these names in lowercase.

@@ -85,6 +85,9 @@ pub enum OpenError {
          own invitation, or choose another folder with --data"
     )]
     OtherNetwork,
+    /// It belongs to an open network, and the options refuse such a folder.
+    #[error("the data folder belongs to an open network")]
+    OpenNetwork,
     /// It has blobs, and the invitation is for a node of a guest.
     #[error(
         "this data folder already contains blobs, but a node that joins with a guest invitation must start empty; \

@@ -158,6 +158,8 @@ pub struct Options {
     pub new_key: Option<NewKey>,
     /// How the node comes into a closed network, unless it belongs to one already.
     pub entry: Option<Enrolment>,
+    /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the folder.
+    pub refuses_open_folder: bool,
 }
 
 impl Options {
@@ -171,6 +173,7 @@ impl Options {
             fresh_key,
             new_key: None,
             entry: None,
+            refuses_open_folder: false,
         }
     }
 }

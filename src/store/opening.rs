@@ -64,7 +64,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
     }
     let view = || recent.view(|| database.begin_read());
     let (identity, usage) = unless_damaged(|| Ok((identity(&view()?, &options)?, view()?.meta(tables::USAGE)?))).map_err(refused)?;
-    unless_damaged(|| check_entry(&view()?, &identity)).map_err(refused)??;
+    unless_damaged(|| check_entry(&view()?, &identity, &options)).map_err(refused)??;
     let identity = if options.new_key == Some(NewKey::Rotated) { rotated(identity, options.fresh_key)? } else { identity };
     let invited = invited(&identity, options.entry.as_ref())?;
     let damages = Damages::default();
@@ -274,7 +274,10 @@ fn rotated(identity: Identity, secret: [u8; 32]) -> Result<Identity, OpenError> 
 }
 
 /// Whether what the folder holds allows the node the place in a network that it is about to take.
-fn check_entry(rows: &View, identity: &Identity) -> Result<Result<(), OpenError>, Error> {
+fn check_entry(rows: &View, identity: &Identity, options: &Options) -> Result<Result<(), OpenError>, Error> {
+    if options.refuses_open_folder && rows.has(tables::META, tables::SECRET)? && !rows.has(tables::META, tables::CREDENTIALS)? {
+        return Ok(Err(OpenError::OpenNetwork));
+    }
     let usage: Usage = rows.meta(tables::USAGE)?.unwrap_or_default();
     let brings_blobs = usage.live_blobs + usage.tombstones > 0 && !rows.has(tables::META, tables::CREDENTIALS)?;
     Ok(match &identity.node_credentials {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use gossip_cdn_server::logging::LogFormat;
 
+use super::root_key::KeyVariables;
 use super::{ConfigError, NodeConfig};
 
 /// The configuration of a demo: the flags of `gossip-cdn demo`. The environment variables are for a node and do not
@@ -46,6 +47,7 @@ impl DemoConfig {
 
     /// The nodes; `bootstrap` is the address of the bootstrap node.
     pub fn nodes(&self, bootstrap: SocketAddr) -> impl Iterator<Item = NodeConfig> + '_ {
+        let ignored = KeyVariables::read().names();
         (1..=self.nodes).map(move |number| NodeConfig {
             listen: self.listen(number),
             data: Some(self.data.join(format!("node-{number}"))),
@@ -53,7 +55,8 @@ impl DemoConfig {
             bootstrap_unsaid: false,
             // One node founds the message history. After a restart the nodes continue it.
             found: number == 1,
-            bucket: Some("demo".into()),
+            buckets: vec!["demo".into()],
+            warnings: ignored.iter().filter(|_| number == 1).map(|names| format!("the demo is always open, and ignores {names}")).collect(),
             // All of them share one machine.
             cache_bytes: 16 << 20,
             workers: Some(2),

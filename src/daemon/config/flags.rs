@@ -7,16 +7,18 @@ use std::str::FromStr;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::layout::CopyCount;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
 use gossip_cdn_server::logging::LogFormat;
 use serde::{Deserialize, Deserializer};
 
+use super::root_key::KeyVariables;
 use super::{ConfigError, LanSetting};
 
 /// Flags of `gossip-cdn node`, and their environment variables. The configuration file has the same settings, except
-/// those that make sense for a single start only.
+/// those that make sense for a single start only. It may also have the root key, for which there is no flag.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[expect(rustdoc::bare_urls, rustdoc::invalid_html_tags, reason = "the comments of the fields are the text of --help, not Markdown")]
@@ -31,15 +33,16 @@ pub struct NodeArgs {
     /// Data folder; created if it is missing [default: ./gossip-cdn-data/node-<port>]
     #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA")]
     pub(super) data: Option<PathBuf>,
-    /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700]
+    /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700, or none on a
+    /// locked node]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_BOOTSTRAP", value_delimiter = ',')]
     pub(super) bootstrap: Vec<String>,
     /// Create a closed network, which only invited nodes can join (see `gossip-cdn invite`)
     #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new())]
     pub(super) closed: bool,
-    /// Join a closed network with an invitation from `gossip-cdn invite`. Pass its text, a file name, or - for standard
-    /// input. Only needed at the first start
-    #[arg(long, value_name = "INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true)]
+    /// Join a closed network. Pass the URL of a member that has the same root key, or an invitation from `gossip-cdn
+    /// invite`: its text, a file name, or - for standard input. Only needed at the first start
+    #[arg(long, value_name = "URL|INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true)]
     pub(super) join: Option<String>,
     /// Use no bootstrap node; the node still contacts the members that it knows, and those added with POST /members
     #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new())]
@@ -86,17 +89,16 @@ pub struct NodeArgs {
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
     #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',')]
     pub(super) allow_origin: Vec<String>,
-    /// S3 access key that allows reads, writes and deletes. Setting it disables anonymous writes. Use the same key on
-    /// all nodes
-    #[arg(long, value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
-    pub(super) s3_key: Option<String>,
-    /// Secret for --s3-key. Prefer the environment variable or the configuration file: other users of this machine can
-    /// see flags
-    #[arg(long, value_name = "SECRET", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
-    pub(super) s3_secret: Option<String>,
-    /// Bucket that the node creates when an S3 client first uses it
-    #[arg(long, value_name = "NAME", env = "S3_BUCKET")]
-    pub(super) s3_bucket: Option<String>,
+    #[arg(skip)]
+    pub(super) root_key: Option<String>,
+    #[arg(skip)]
+    pub(super) root_secret: Option<Secret>,
+    #[serde(skip)]
+    #[arg(skip = KeyVariables::read())]
+    pub(super) key_variables: KeyVariables,
+    /// Buckets that the node creates when an S3 client first uses them, separated by commas
+    #[arg(long, value_name = "NAMES", env = "S3_BUCKET", value_delimiter = ',')]
+    pub(super) s3_bucket: Vec<String>,
     /// On a locked node: make new blobs outside buckets public, unless their upload says otherwise
     #[arg(long, env = "GOSSIP_CDN_PUBLIC_BLOBS", value_parser = BoolishValueParser::new())]
     pub(super) public_blobs: bool,

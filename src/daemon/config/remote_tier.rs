@@ -1,7 +1,9 @@
 //! Parses `--payloads`, the URL of an external object store (the remote tier), and reads its credentials from the
 //! environment.
 
-use super::{ConfigError, Secret};
+use gossip_cdn_protocol::model::grant::Secret;
+
+use super::ConfigError;
 
 /// The API of an object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,22 +61,5 @@ impl RemoteTierConfig {
         let is_known = |name: &str| name.starts_with(provider.variables()) || name == "IDENTITY_ENDPOINT";
         let all = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, Secret::new(value.into_string().ok()?))));
         Ok(Self { provider, bucket: bucket.into(), prefix: prefix.into(), variables: all.filter(|(name, _)| is_known(name)).collect() })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::config::{NodeArgs, NodeConfig};
-
-    #[test]
-    fn the_pair_in_the_environment_is_only_for_the_object_store() {
-        let [payloads, s3_key, s3_secret] = ["s3://bucket", "key", "secret"].map(|text| Some(text.to_owned()));
-        let flags = NodeArgs { payloads, s3_key, s3_secret, ..NodeArgs::default() };
-        for by_hand in [false, true] {
-            match NodeConfig::resolve(flags.clone(), |_| by_hand) {
-                Ok(config) => assert_eq!(config.root_key.is_some(), by_hand),
-                Err(error) => assert!(error.to_string().contains("--features object-store")),
-            }
-        }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct InvitationQuery {
     (status = 201, description = "The invitation", body = InvitationResponse),
     (status = 400, description = "The number of nodes is 0, or the validity period is out of range", content_type = "application/problem+json"),
     (status = 403, description = "The token lacks the admin right", content_type = "application/problem+json"),
-    (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
+    (status = 409, description = "This node does not have its owner's key, or does not know its own address", content_type = "application/problem+json")))]
 #[post("/invitations")]
 pub(crate) async fn invite(
     _may: MayAdmin<Membership>,
@@ -64,6 +64,10 @@ pub(crate) async fn invite(
         .into());
     }
     let (key, members) = (owner_key(&service)?, members(&service).await?);
+    if service.settings.is_address_unknown {
+        let why = "This node has not found an address at which other nodes can reach it. Restart it with --advertise http://HOST:PORT.";
+        return Err(Error::Conflict("no-address", why.to_owned()).into());
+    }
     let now = (service.wall)();
     let until = WallTime(now.0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)));
     let seed = clock::entropy().map_err(Error::internal)?;
@@ -170,7 +174,7 @@ fn is_of(member: &Member, guest: &str) -> bool {
 }
 
 fn owner_key(service: &Service) -> Result<OwnerKey, Error> {
-    let why = "This node does not have its owner's key. Use the node that was started with --closed, a guest's first node, or a node \
+    let why = "This node does not have its owner's key. Use the node that created the network, a guest's first node, or a node \
                that joined with the output of `gossip-cdn key backup`. Open networks do not use invitations.";
     service
         .store

@@ -120,6 +120,7 @@ pub(crate) async fn status(
         cluster: told.cluster,
         refused: told.refused,
         closed: service.store.identity().node_credentials.is_some(),
+        exposed: service.settings.is_exposed,
         version: env!("CARGO_PKG_VERSION"),
         incarnation: told.incarnation,
         may_write: may_write.is_some(),

@@ -35,6 +35,23 @@ pub(super) fn no_node() -> Problem {
     Problem::new(StatusCode::FORBIDDEN, "no-node", detail)
 }
 
+/// A new node asks for an invitation, but this node has no root key.
+pub(super) fn no_root_key() -> Problem {
+    let detail = "That node has no root key. Restart it with the same root key, or join with an invitation from `gossip-cdn invite`.";
+    Problem::new(StatusCode::FORBIDDEN, "not-admitted", detail)
+}
+
+/// A new node has not proved that it has the root key.
+pub(super) fn wrong_root_key() -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, "not-admitted", "The root key is wrong.")
+}
+
+/// Too many attempts to join with the root key have failed.
+pub(super) fn too_many_attempts() -> Problem {
+    Problem::new(StatusCode::TOO_MANY_REQUESTS, "busy", "Too many attempts to join have failed. Try again in a minute.")
+        .header("Retry-After", 60)
+}
+
 /// A peer's message whose media type is not JSON.
 pub(super) fn not_json() -> Problem {
     Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "peer messages must have the Content-Type application/json")

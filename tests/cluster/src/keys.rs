@@ -98,7 +98,6 @@ pub fn key_id(key: &str) -> &str {
 /// The environment variables that give a node this root key.
 pub fn root_key_variables(key: &str) -> Vec<(String, String)> {
     let (id, secret) = key.split_once(':').unwrap();
-    let variables =
-        [("GOSSIP_CDN_ROOT_KEY", id), ("GOSSIP_CDN_ROOT_SECRET", secret), ("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", secret)];
+    let variables = [("GOSSIP_CDN_ROOT_KEY", id), ("GOSSIP_CDN_ROOT_SECRET", secret)];
     variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }

@@ -1,0 +1,48 @@
+# Three locked nodes on one machine, on the ports 7701 to 7703. From this folder:
+#   export GOSSIP_CDN_ROOT_KEY=admin GOSSIP_CDN_ROOT_SECRET=$(openssl rand -hex 20)
+#   docker compose up --build
+# The first node creates the network, and the others join it with the root key. They can start in any order.
+
+x-environment: &environment
+  GOSSIP_CDN_ROOT_KEY: ${GOSSIP_CDN_ROOT_KEY:?set the id of the root key}
+  GOSSIP_CDN_ROOT_SECRET: ${GOSSIP_CDN_ROOT_SECRET:?set the secret of the root key}
+  S3_BUCKET: app,logs
+
+x-node: &node
+  build:
+    context: ..
+    dockerfile: deploy/Containerfile
+  restart: unless-stopped
+  # A node needs time to finish its requests and to close its store.
+  stop_grace_period: 60s
+
+# Each node advertises its service name, because the IP address of a container can change.
+services:
+  node1:
+    <<: *node
+    environment:
+      <<: *environment
+      GOSSIP_CDN_ADVERTISE: http://node1:7701
+    ports: ["7701:7701"]
+    volumes: ["node1:/data"]
+  node2:
+    <<: *node
+    environment:
+      <<: *environment
+      GOSSIP_CDN_ADVERTISE: http://node2:7701
+      GOSSIP_CDN_JOIN: http://node1:7701
+    ports: ["7702:7701"]
+    volumes: ["node2:/data"]
+  node3:
+    <<: *node
+    environment:
+      <<: *environment
+      GOSSIP_CDN_ADVERTISE: http://node3:7701
+      GOSSIP_CDN_JOIN: http://node1:7701
+    ports: ["7703:7701"]
+    volumes: ["node3:/data"]
+
+volumes:
+  node1:
+  node2:
+  node3:
