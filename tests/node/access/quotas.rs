@@ -7,10 +7,10 @@ use crate::access::closed::run;
 use crate::access::keys::network;
 
 /// The cost of an empty object that [`put`] writes under a key of two letters.
-const EMPTY: usize = 512 + 2 + "text/plain".len();
+const EMPTY: usize = 512 + 2 + "image/jpeg".len();
 
 fn put(node: &Node, key: &str, path: &str, size: usize) -> Answer {
-    node.ask_with(key, "PUT", path, &[("content-type", "text/plain")], Some(&vec![b'x'; size]))
+    node.ask_with(key, "PUT", path, &[("content-type", "image/jpeg")], Some(&vec![b'x'; size]))
 }
 
 fn limit(node: &Node, bucket: &str, query: &str) {
@@ -46,7 +46,7 @@ fn a_bucket_holds_exactly_its_quota_at_one_node() {
     assert_eq!(usage(&node, "app"), full);
     assert!(put(&node, &key, "/app/bb", 0).problem(403).contains("quota of 6240 bytes"), "an empty object is not free");
     assert_eq!([101, 100, 40].map(|size| put(&node, &key, "/app/aa", size).status), [403, 200, 200], "an overwrite counts the difference");
-    let with_header = node.ask_with(&key, "PUT", "/app/aa", &[("content-type", "text/plain"), ("expires", &"x".repeat(94))], Some(b""));
+    let with_header = node.ask_with(&key, "PUT", "/app/aa", &[("content-type", "image/jpeg"), ("expires", &"x".repeat(94))], Some(b""));
     with_header.problem(403);
 
     // Neither request ever ends its body, so only an early refusal can answer it.
@@ -117,11 +117,11 @@ fn a_key_pays_for_the_record_of_every_write() {
         let before = used();
         (node.ask_with(&key, method, path, headers, Some(body.as_bytes())).status, used() - before)
     };
-    let (plain, long) = (("content-type", "text/plain"), "x".repeat(1000));
+    let (jpeg, long) = (("content-type", "image/jpeg"), "x".repeat(1000));
     assert_eq!([(); 2].map(|()| cost("PUT", "/-/buckets/app", &[], "")), [(201, 512 + 3), (200, 0)]);
-    assert_eq!(cost("PUT", &format!("/app/{long}"), &[plain, ("expires", &long)], ""), (201, 512 + 10 + 1000 + 7 + 1000));
-    assert_eq!(cost("POST", "/messages", &[plain], ""), (202, 512 + 10));
-    let file = "--b\r\nContent-Disposition: form-data; name=f; filename=a\r\nContent-Type: text/plain\r\n\r\nx\r\n";
+    assert_eq!(cost("PUT", &format!("/app/{long}"), &[jpeg, ("expires", &long)], ""), (201, 512 + 10 + 1000 + 7 + 1000));
+    assert_eq!(cost("POST", "/messages", &[jpeg], ""), (202, 512 + 10));
+    let file = "--b\r\nContent-Disposition: form-data; name=f; filename=a\r\nContent-Type: image/jpeg\r\n\r\nx\r\n";
     let form =
         |files| cost("POST", "/blobs", &[("content-type", "multipart/form-data; boundary=b")], &format!("{}--b--\r\n", file.repeat(files)));
     let blobs = node.status()["blobs"].take();
@@ -141,7 +141,7 @@ fn the_create_right_neither_replaces_nor_deletes() {
         put(&node, &key, path, 2).problem(403);
         node.ask(&key, "DELETE", path).problem(403);
     }
-    let other_headers = [("content-type", "text/plain"), ("content-encoding", "gzip")];
+    let other_headers = [("content-type", "image/jpeg"), ("content-encoding", "gzip")];
     node.ask_with(&key, "PUT", "/app/aa", &other_headers, Some(b"x")).problem(403);
     for path in [&object, &loose] {
         let read = node.read(path);
