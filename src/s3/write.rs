@@ -69,8 +69,6 @@ async fn put(
     let mut system_metadata = intake.finish()?;
     system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
     object.system_metadata = system_metadata.clone();
-    // A client may have removed the bucket while the bytes arrived.
-    call.bucket(&object.bucket)?;
     let expected = Preconditions::of(call);
     let condition = expected.condition(call, &object.bucket, &object.key)?;
     let written = call.service.buckets.put(Arrived::of_object(stored, media_type, object, call.principal()), condition).await;

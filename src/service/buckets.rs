@@ -27,7 +27,7 @@ use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, VersionId
 use gossip_cdn_store::{KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
 pub use self::config::BucketConfig;
-pub(crate) use self::config::StoredSettings;
+use self::config::StoredSettings;
 use crate::auth::{Denial, Principal, Resource};
 use crate::blobs::{Arrived, Blobs, Condition, Copies};
 use crate::{Error, Service};
@@ -62,6 +62,18 @@ pub struct Bucket {
     pub created: WallTime,
     /// Its settings.
     pub config: BucketConfig,
+}
+
+impl Bucket {
+    /// The bucket of that owner and name, if it exists.
+    pub(crate) fn read(store: &Store, owner: OwnerId, name: &str) -> Result<Option<Self>, StoreError> {
+        Self::with(store, owner, name, StoredSettings::read(store, owner, name)?)
+    }
+
+    fn with(store: &Store, owner: OwnerId, name: &str, stored: StoredSettings) -> Result<Option<Self>, StoreError> {
+        let created = if stored.created.is_some() { stored.created } else { first_stamp(store, owner, name)?.map(|stamp| stamp.wall()) };
+        Ok(created.map(|created| Self { name: name.to_owned(), created, config: stored.config }))
+    }
 }
 
 impl Service {
@@ -106,12 +118,7 @@ impl Buckets {
 
     /// The bucket of that name.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
-        self.bucket_with(name, StoredSettings::read(&self.store, self.owner, name)?)
-    }
-
-    fn bucket_with(&self, name: &str, StoredSettings { config, created, .. }: StoredSettings) -> Result<Option<Bucket>, StoreError> {
-        let created = if created.is_some() { created } else { self.first_stamp(name)?.map(|stamp| stamp.wall()) };
-        Ok(created.map(|created| Bucket { name: name.to_owned(), created, config }))
+        Bucket::read(&self.store, self.owner, name)
     }
 
     /// At most `limit` buckets whose names begin with `prefix` and come after `after`, in order.
@@ -142,7 +149,7 @@ impl Buckets {
     /// Changes the settings of a bucket. `change` may run more than once. If it fails, nothing is written.
     pub async fn configure(&self, name: &str, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
         let decide = |stored| {
-            let Bucket { created, mut config, .. } = self.bucket_with(name, stored)?.ok_or(Error::UnknownBucket)?;
+            let Bucket { created, mut config, .. } = Bucket::with(&self.store, self.owner, name, stored)?.ok_or(Error::UnknownBucket)?;
             change(&mut config)?;
             let settings = Object { system_metadata: config.encode(created), ..Object::new(name, "") };
             settings.validate().map_err(Error::Object)?;
@@ -155,7 +162,7 @@ impl Buckets {
     /// admin right.
     pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
         let decide = |stored: StoredSettings| {
-            if self.first_stamp(name)?.is_some() {
+            if first_stamp(&self.store, self.owner, name)?.is_some() {
                 return Err(Error::BucketNotEmpty);
             }
             stored.created.ok_or(Error::UnknownBucket)?;
@@ -191,11 +198,6 @@ impl Buckets {
         };
         self.blobs.make_visible(blob).await;
         Ok(was_there)
-    }
-
-    /// When the first object of a bucket was written; `None` if it is empty.
-    fn first_stamp(&self, bucket: &str) -> Result<Option<Stamp>, StoreError> {
-        Ok(self.keys(bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.first().map(|object| object.stamp))
     }
 
     async fn publish(&self, arrived: Arrived, condition: Condition) -> Result<Vec<Written>, Error> {
@@ -236,6 +238,11 @@ impl Buckets {
         let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings, Principal::Admin);
         self.publish(arrived, condition).await.map(drop)
     }
+}
+
+/// When the first object of a bucket was written; `None` if it is empty.
+fn first_stamp(store: &Store, owner: OwnerId, bucket: &str) -> Result<Option<Stamp>, StoreError> {
+    Ok(store.objects(owner, bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.first().map(|object| object.stamp))
 }
 
 /// The owner of the node that has this store.

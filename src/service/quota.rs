@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use crate::Error;
 use crate::auth::Principal;
-use crate::buckets::{BucketConfig, StoredSettings, own_owner};
+use crate::buckets::{Bucket, BucketConfig, own_owner};
 
 /// An upload that announces at most this many bytes gets only the exact check. Receiving it costs little.
 const SMALL: u64 = 64 << 10;
@@ -98,7 +98,8 @@ impl Quotas {
             limits.extend(left.map(|left| (left.saturating_sub(RECORD_OVERHEAD), Limit::Key(left))));
         }
         if let Some(demand) = demand()
-            && let Some(config) = self.config_with_quota(&demand.bucket)?
+            && let Some(Bucket { config, .. }) = Bucket::read(&self.store, self.owner, &demand.bucket)?
+            && config.has_quota()
         {
             let usage = self.usage_after(&self.reserved.lock(), &demand, &config)?;
             limits.extend(config.max_bytes.map(|most| (most.saturating_sub(usage.bytes), Limit::Bytes(most))));
@@ -117,14 +118,20 @@ impl Quotas {
 
     /// Reserves the space for a new version of a blob, if the blob is an object in a bucket that has a quota.
     pub(crate) fn reserve_version(&self, blob: BlobId, payload: &Payload, completes: Option<Uuid>) -> Result<Option<Reservation>, Error> {
-        // The settings must stay writable in a full bucket.
-        let Some(object) = payload.object.as_deref().filter(|object| !object.key.is_empty()) else { return Ok(None) };
+        // The settings must stay writable in a full bucket. The core refuses a write into another owner's bucket.
+        let is_counted = |object: &&Object| !object.key.is_empty() && blob.owner() == Some(self.owner);
+        let Some(object) = payload.object.as_deref().filter(is_counted) else { return Ok(None) };
         self.reserve(Demand { completes, ..Demand::new(&object.bucket, Slot::Object(blob), version_cost(payload)) })
     }
 
-    /// Reserves space, if the bucket has a quota. Hold the result until the write has succeeded or failed.
+    /// Reserves space, if the bucket has a quota. Hold the result until the write has succeeded or failed. Fails if
+    /// the bucket does not exist.
     pub(crate) fn reserve(&self, demand: Demand) -> Result<Option<Reservation>, Error> {
-        let Some(config) = self.config_with_quota(&demand.bucket)? else { return Ok(None) };
+        // A client may have removed the bucket while the bytes arrived.
+        let Bucket { config, .. } = Bucket::read(&self.store, self.owner, &demand.bucket)?.ok_or(Error::UnknownBucket)?;
+        if !config.has_quota() {
+            return Ok(None);
+        }
         let mut reserved = self.reserved.lock();
         // Far from the quota, it is enough to assume that no write replaces anything. That reads no record.
         let (mut most, _) = self.store.occupancy(self.owner, &demand.bucket, &[])?;
@@ -137,11 +144,6 @@ impl Quotas {
         let demand = Arc::new(demand);
         reserved.push(Arc::clone(&demand));
         Ok(Some(Reservation(Arc::clone(&self.reserved), demand)))
-    }
-
-    fn config_with_quota(&self, bucket: &str) -> Result<Option<BucketConfig>, Error> {
-        let config = StoredSettings::read(&self.store, self.owner, bucket)?.config;
-        Ok(Some(config).filter(|config| config.max_bytes.or(config.max_objects).is_some()))
     }
 
     /// The most that the bucket can hold after `demand`, however the running writes end. Fails if that is too much.

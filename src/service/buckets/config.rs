@@ -34,9 +34,9 @@ pub struct BucketConfig {
 }
 
 /// The record of a bucket's settings, as this node has it.
-pub(crate) struct StoredSettings {
+pub(super) struct StoredSettings {
     /// The settings. They are the defaults if there is no record.
-    pub(crate) config: BucketConfig,
+    pub(super) config: BucketConfig,
     /// When the bucket was created; `None` if it never was, or has been removed.
     pub(super) created: Option<WallTime>,
     /// The vector clock of the record.
@@ -45,7 +45,7 @@ pub(crate) struct StoredSettings {
 
 impl StoredSettings {
     /// Reads the settings. Among concurrent versions, changed settings take precedence over defaults and deletes.
-    pub(crate) fn read(store: &Store, owner: OwnerId, bucket: &str) -> Result<Self, StoreError> {
+    pub(super) fn read(store: &Store, owner: OwnerId, bucket: &str) -> Result<Self, StoreError> {
         let record = store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default();
         let live = record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.payload()?.object.as_ref()?)));
         let chosen = live.map(|(written, object)| (written, &object.system_metadata)).min_by_key(|(_, entries)| entries.is_empty());
@@ -60,6 +60,10 @@ impl BucketConfig {
     /// Whether everybody may read the object `key`, and so every object whose key starts with `key`.
     pub fn is_public(&self, key: &str) -> bool {
         self.public.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    pub(crate) fn has_quota(&self) -> bool {
+        self.max_bytes.is_some() || self.max_objects.is_some()
     }
 
     /// Makes everything under a prefix public or private. A wider prefix that is public stays public.
