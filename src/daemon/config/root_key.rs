@@ -36,7 +36,7 @@ Root key:
 #[derive(Debug, Clone, Default)]
 pub(super) struct KeyVariables {
     values: BTreeMap<&'static str, Secret>,
-    /// The AWS variables hold the demo's key, and are left out: the demo tells users to export it, and everybody knows it.
+    /// The AWS variables are left out, because they hold the demo's key, which the demo tells users to export.
     pub(super) has_demo_key: bool,
 }
 

@@ -99,7 +99,7 @@ impl Joiner<'_> {
         let Challenge { member, share, proof } = self.call(address, None, BEGIN, exchange.share).await?;
         let proofs = exchange.finish_as_joiner(member, share).filter(|proofs| proofs.of_member == proof);
         let proof = proofs.map(|proofs| *proofs.of_joiner.as_bytes());
-        // This request goes only to the TLS key that the proofs cover. Without a proof, it makes the member log a warning.
+        // This request goes only to the TLS key that the proofs cover. Without a proof, the member logs a warning.
         let outcome = self.call(address, Some(member), PROVE, proof).await;
         if proof.is_none() {
             return Err(AttemptError::Fatal(EnrolmentError::WrongKey(address.to_owned())));
