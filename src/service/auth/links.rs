@@ -15,7 +15,7 @@ use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::clock;
 use gossip_cdn_server::request::Sender;
 
-use super::{AuthState, Denial, Principal, Resource, Shared};
+use super::{AuthState, Denial, Principal, Resource, Shared, payloads};
 use crate::{Error, Service};
 
 impl Service {
@@ -42,9 +42,10 @@ impl Service {
     /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`] and not an error,
     /// because the resource may be public.
     pub async fn authenticate_link(&self, token: &str, resource: Resource<'_>, sender: Sender) -> Result<Principal, Error> {
-        let verdict = match token.parse().ok().and_then(|token| Some((token, claimed(&token, resource)?))) {
-            Some((token, shared)) => self.verify_link(token, &shared).await?.map(|()| shared),
-            None => Err(Invalid::Unknown),
+        let verdict = match (token.parse::<LinkToken>(), resource) {
+            (Ok(token), Resource::Blob(blob)) if token.claims.folder.is_some() => self.verify_in_folder(token, blob).await?,
+            (Ok(token), _) => self.verify_link(token, resource).await?,
+            (Err(_), _) => Err(Invalid::Unknown),
         };
         if let Err(why) = verdict {
             self.on_invalid(why, sender, false).await;
@@ -60,18 +61,28 @@ impl Service {
         Ok(self.driver.change_ledger(LedgerChange::RevokeLink(token.id(), token.claims.until)).await??)
     }
 
-    async fn verify_link(&self, token: LinkToken, shared: &Shared) -> Result<Result<(), Invalid>, Error> {
+    /// Verifies a folder's link for an object that is named by its GUID. Every refusal has the same reason, so that it
+    /// does not reveal whether the object exists.
+    async fn verify_in_folder(&self, token: LinkToken, blob: BlobId) -> Result<Result<Shared, Invalid>, Error> {
+        let record = self.store.blob(blob)?.filter(|_| !self.is_foreign_object(blob)).unwrap_or_default();
+        let Some(object) = payloads(&record).find_map(|payload| payload.object.as_deref()) else { return Ok(Err(Invalid::Unknown)) };
+        Ok(self.verify_link(token, Resource::Object(self.buckets.owner, &object.bucket, &object.key)).await?.or(Err(Invalid::Unknown)))
+    }
+
+    async fn verify_link(&self, token: LinkToken, resource: Resource<'_>) -> Result<Result<Shared, Invalid>, Error> {
+        let Some(shared) = claimed(&token, resource) else { return Ok(Err(Invalid::Unknown)) };
         let claims = token.claims;
         let (keys, validity) = self.driver.look(move |node, now| (node.signer_keys(claims.signer), node.check_link(&token, now))).await?;
-        let signed = claims.signed_bytes(self.target_of(shared));
+        let signed = claims.signed_bytes(self.target_of(&shared));
         if let Err(why) = keys.and_then(|keys| self.auth.verify(&keys, &signed, token.signature)).and(validity) {
             return Ok(Err(why));
         }
-        match claims.creator {
-            Creator::Issued(id) => self.check_key(id).await,
-            Creator::RootKey(theirs) if self.root_fingerprint().is_some_and(|ours| ours != theirs) => Ok(Err(Invalid::Revoked)),
-            Creator::RootKey(_) | Creator::AdminKey => Ok(Ok(())),
-        }
+        let validity = match claims.creator {
+            Creator::Issued(id) => self.check_key(id).await?,
+            Creator::RootKey(theirs) if self.root_fingerprint().is_some_and(|ours| ours != theirs) => Err(Invalid::Revoked),
+            Creator::RootKey(_) | Creator::AdminKey => Ok(()),
+        };
+        Ok(validity.map(|()| shared))
     }
 
     fn creator(&self, principal: &Principal) -> Result<Creator, Error> {
