@@ -133,8 +133,11 @@ impl Client {
         let client = self.at(node);
         let answer = client.answer(client.write(Method::HEAD, path).send()).await?;
         let Some(id) = answer.headers().get("blob").and_then(|id| id.to_str().ok()) else {
-            let text = format!("{node}{} did not return a file: {}", path.split('?').next().unwrap_or_default(), answer.status());
-            return Err(client.error_of(answer.status(), text));
+            if matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                // Only the response to a GET says why.
+                client.success(client.write(Method::GET, path).send()).await?;
+            }
+            return Err(CommandError::of_status(answer.status(), format!("{node}{path} did not return a file: {}", answer.status())));
         };
         format!("{node}/blobs/{id}?{}", path.split_once('?').map_or("", |(_, query)| query)).parse().map_err(CommandError::Failed)
     }

@@ -5,6 +5,7 @@
 
 use std::cell::OnceCell;
 use std::io;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use actix_service::{Service, fn_service};
 use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection};
 use awc::http::Uri;
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_server::admin_key;
 use gossip_cdn_server::stream::Stream;
 use gossip_cdn_server::tls::{self, OwnKey};
 use gossip_cdn_server::transport::is_private;
@@ -49,10 +51,14 @@ pub(crate) fn private() -> impl Service<ConnectInfo<Uri>, Response = Connection<
         async move {
             let (tcp, url) = connecting.await?.into_parts();
             let (ours, theirs) = (tcp.local_addr().map_err(ConnectError::Io)?.ip(), tcp.peer_addr().map_err(ConnectError::Io)?.ip());
-            let is_safe = ours == theirs || theirs.to_canonical().is_loopback() || is_private(theirs);
-            if is_safe { Ok(Connection::new(url, Stream::Plain(tcp))) } else { Err(ConnectError::from(Unsafe::Plain)) }
+            if is_near(ours, theirs) { Ok(Connection::new(url, Stream::Plain(tcp))) } else { Err(ConnectError::from(Unsafe::Plain)) }
         }
     })
+}
+
+/// Whether a connection between these addresses stays on this machine or in a private network.
+fn is_near(ours: IpAddr, theirs: IpAddr) -> bool {
+    ours == theirs || theirs.to_canonical().is_loopback() || is_private(theirs)
 }
 
 /// Connects with the TLS that nodes use among themselves, and only to the pinned node. That TLS requires a key of the
@@ -61,7 +67,9 @@ pub(crate) fn pinned(
     pin: Pin,
     seed: [u8; 32],
 ) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone {
-    let (tcp, secure) = (connect::Connector::default().service(), TlsConnector::from(Arc::new(OwnKey::new(move || seed).client())));
+    let mut config = OwnKey::new(move || seed).client();
+    config.alpn_protocols = vec![admin_key::PROTOCOL.to_vec()];
+    let (tcp, secure) = (connect::Connector::default().service(), TlsConnector::from(Arc::new(config)));
     fn_service(move |to: ConnectInfo<Uri>| {
         let (connecting, secure, pin) = (tcp.call(to), secure.clone(), Rc::clone(&pin));
         async move {
@@ -74,4 +82,16 @@ pub(crate) fn pinned(
             if is_expected { Ok(Connection::new(url, stream)) } else { Err(ConnectError::from(Unsafe::AnotherNode)) }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_may_carry_a_key_to_a_public_address_only_if_that_is_this_machine() {
+        let is_near = |theirs: &str| is_near([203, 0, 113, 1].into(), theirs.parse().unwrap());
+        assert_eq!(["127.0.0.2", "10.0.0.2", "fd00::2", "203.0.113.1"].map(is_near), [true; 4]);
+        assert_eq!(["203.0.113.2", "2001:db8::2"].map(is_near), [false; 2]);
+    }
 }

@@ -36,18 +36,18 @@ use gossip_cdn_runtime::driver::{self, Driver, Handle};
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
 use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key};
-use gossip_cdn_server::admin_key::AdminKey;
+use gossip_cdn_server::admin_key::{self, AdminKey};
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::clock::{self, Clock};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
+use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::multipart::MultipartUploads;
 use gossip_cdn_service::{Service, Settings, jobs};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Writer};
-use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -432,7 +432,7 @@ fn serve(
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
-    let tls = tls(own_key(store).server(), Data::clone(&peers), certificate, renewed);
+    let tls = tls(store, Data::clone(&peers), certificate, renewed);
     let app = move || {
         let peers = Data::clone(&peers);
         App::new()
@@ -461,13 +461,16 @@ fn serve(
 }
 
 /// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes
-/// offer to take a key in place of a certificate.
-fn tls(for_nodes: ServerConfig, peers: Data<PeerContext>, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
-    let for_nodes = Arc::new(for_nodes);
+/// and the command line offer to take a key in place of a certificate.
+fn tls(store: &Store, peers: Data<PeerContext>, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
+    let at_start = store.identity().secret;
+    let (for_nodes, for_admin) = (Arc::new(own_key(store).server()), Arc::new(OwnKey::new(move || at_start).server()));
     Arc::new(move |hello: &ClientHello<'_>, from| {
         let is_node = hello.server_cert_types().is_some_and(|types| types.contains(&CertificateType::RawPublicKey));
         let for_client = || certificate.as_ref().map(Certificate::config).or_else(|| renewed.as_ref()?.config(hello));
-        (!is_node).then(for_client).flatten().or_else(|| peers.shakes_hands(from).then(|| Arc::clone(&for_nodes)))
+        let is_admin = hello.alpn().is_some_and(|mut names| names.any(|name| name == admin_key::PROTOCOL));
+        let with_key = if is_admin { &for_admin } else { &for_nodes };
+        (!is_node).then(for_client).flatten().or_else(|| peers.shakes_hands(from).then(|| Arc::clone(with_key)))
     })
 }
 

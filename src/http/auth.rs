@@ -21,6 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::grant::link::{self, LinkToken};
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
@@ -138,6 +139,9 @@ async fn authenticate(request: &HttpRequest, service: &Service, resource: Option
         }
         None => Principal::Anonymous,
     };
+    if matches!(principal, Principal::Admin) {
+        gossip::on_operator(request);
+    }
     let Some(resource) = resource.filter(|_| request.method().is_safe()) else { return Ok(principal) };
     if let Some(token) = link_token(request).filter(|_| !service.allows(&principal, Right::Read, resource)) {
         principal = service.authenticate_link(token, resource, sender).await?;

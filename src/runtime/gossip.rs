@@ -139,6 +139,13 @@ pub fn caller_of(request: &HttpRequest) -> Option<NodeId> {
     request.conn_data::<Caller>().map(|caller| caller.0)
 }
 
+/// Exempts the client's address from the limit on handshakes, because the client has proved that it is the operator.
+pub fn on_operator(request: &HttpRequest) {
+    if let (Some(context), Some(from), Some(_)) = (request.app_data::<Data<PeerContext>>(), request.peer_addr(), caller_of(request)) {
+        context.handshakes.on_member(from.ip());
+    }
+}
+
 /// Notes which node has connected, if it is one.
 pub fn on_connect(connection: &Connection, data: &mut Extensions) {
     if let Some(node) = tls::peer(connection) {

@@ -6,7 +6,9 @@
 //! 1. Only the user that runs the node can read the file. It holds one line, `ID:SECRET`.
 //! 2. Only this node accepts the key, and no other node ever learns it.
 //! 3. The id contains the fingerprint of the node's TLS key, so a client can verify the node before it sends the
-//!    secret. A node that gets a new TLS key, for example after a restore, also gets a new admin key.
+//!    secret. A node that starts with a new TLS key, for example after a restore, also gets a new admin key.
+//! 4. A node can also replace its TLS key while it runs. To clients that offer [`PROTOCOL`], it keeps proving the key
+//!    that it started with, so its admin key stays usable until the next start.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -20,6 +22,8 @@ use crate::clock;
 
 /// The name of the file in the data folder.
 pub const FILE_NAME: &str = "admin-key";
+/// The name by which a client says in its TLS hello (ALPN) that it wants to verify the node for an admin key.
+pub const PROTOCOL: &[u8] = b"gossip-cdn-admin";
 const ID_PREFIX: &str = "admin-";
 /// The maximum number of bytes that are read from a file that claims to hold an admin key.
 const MAX_LENGTH: u64 = 256;

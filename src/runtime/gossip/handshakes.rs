@@ -8,6 +8,8 @@
 //!    closed after their TLS hello.
 //! 2. An address from which a member of the network has called is exempt. Otherwise an attacker behind the same NAT or
 //!    proxy could use up the limit and lock the member out.
+//! 3. So are loopback addresses, and addresses from which the admin key was used. The command line makes a handshake
+//!    for each command, and a script may run many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -39,7 +41,7 @@ impl Handshakes {
     /// Counts a handshake, and returns whether to go on with it.
     pub(super) fn admit(&self, from: IpAddr) -> bool {
         let mut callers = self.0.lock();
-        if callers.members.contains(&from) {
+        if from.to_canonical().is_loopback() || callers.members.contains(&from) {
             return true;
         }
         if callers.since.is_none_or(|since| since.elapsed() >= SPAN) || callers.strangers.len() >= MAX_ADDRESSES {
@@ -50,7 +52,7 @@ impl Handshakes {
         *count <= MOST
     }
 
-    /// A member has called from that address.
+    /// A member or the operator has called from that address.
     pub(super) fn on_member(&self, from: IpAddr) {
         let members = &mut self.0.lock().members;
         if members.len() >= MAX_ADDRESSES {
@@ -66,12 +68,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_address_has_its_own_limit_until_a_member_calls_from_it() {
-        let (handshakes, [one, other]) = (Handshakes::default(), [1, 2].map(|last| IpAddr::from([127, 0, 0, last])));
+        let (handshakes, [one, other]) = (Handshakes::default(), [1, 2].map(|last| IpAddr::from([10, 0, 0, last])));
         let admitted = |from| (0..100).filter(|_| handshakes.admit(from)).count();
         assert_eq!([admitted(one), admitted(other), admitted(one)], [20, 20, 0]);
         handshakes.on_member(other);
         assert_eq!([admitted(one), admitted(other)], [0, 100]);
         tokio::time::advance(SPAN).await;
-        assert_eq!(admitted(one), 20);
+        assert_eq!([admitted(one), admitted(IpAddr::from([127, 0, 0, 1]))], [20, 100]);
     }
 }
