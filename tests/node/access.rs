@@ -1,7 +1,7 @@
 //! Tests authentication and authorization: closed networks, access keys, owners and TLS.
 
 mod acme;
-mod admin_token;
+mod admin_key;
 mod bucket_rights;
 pub(crate) mod closed;
 mod joining;

@@ -1,6 +1,7 @@
 //! Tests the command-line interface against real nodes.
 
 pub(crate) mod cli;
+mod cli_access;
 mod cli_buckets;
 mod cli_messages;
 mod demo;

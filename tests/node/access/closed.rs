@@ -108,7 +108,8 @@ fn an_expelled_node_is_out_for_good() {
     let printed = run(&founder, &["invite", "--nodes", "3"]);
     let (kept, mut out) = (join(&printed), join(&printed));
     eventually("all know each other", || [&founder, &kept, &out].iter().all(|node| alive(node) == 3));
-    run(&founder, &["expel", out.id()]);
+    let said = crate::commands::cli::run(&founder.server.url, &["expel", out.id()]).expect(0).said;
+    assert!(said.contains("issued keys are now invalid") && said.contains("root key"), "{said}");
     eventually("the other member knows", || states(&kept) == ["alive", "alive", "expelled"]);
     out.server.kill();
     founder.server.kill();

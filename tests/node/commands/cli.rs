@@ -12,7 +12,7 @@ use walkdir::WalkDir;
 
 use crate::commands::middleman::{Hold, Middleman};
 use gossip_cdn_cluster::overtime::Running;
-use gossip_cdn_cluster::{Network, Node, PATIENCE, eventually, node_binary, noise};
+use gossip_cdn_cluster::{Network, Node, PATIENCE, ROOT, eventually, node_command, noise};
 
 const UNKNOWN: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
 
@@ -21,7 +21,7 @@ const UNKNOWN: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
 pub(crate) struct Ended {
     code: i32,
     out: Vec<u8>,
-    said: String,
+    pub(crate) said: String,
 }
 
 impl Ended {
@@ -47,8 +47,8 @@ impl Ended {
 
 /// A command for the node at `url`.
 pub(crate) fn command(url: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(node_binary());
-    command.args(arguments).env("GOSSIP_CDN_NODE", url).env_remove("GOSSIP_CDN_TOKEN").env_remove("GOSSIP_CDN_BOOTSTRAP");
+    let mut command = node_command();
+    command.args(arguments).env("GOSSIP_CDN_NODE", url);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -57,7 +57,12 @@ pub(crate) fn run(url: &str, arguments: &[&str]) -> Ended {
     ended(command(url, arguments).spawn().unwrap())
 }
 
-fn ended(child: Child) -> Ended {
+/// Runs a command with these environment variables.
+pub(crate) fn run_with(url: &str, variables: &[(&str, &str)], arguments: &[&str]) -> Ended {
+    ended(command(url, arguments).envs(variables.iter().copied()).spawn().unwrap())
+}
+
+pub(crate) fn ended(child: Child) -> Ended {
     let _running = Running::new(&child);
     let output = child.wait_with_output().unwrap();
     let code = output.status.code().expect("it was not killed");
@@ -66,7 +71,11 @@ fn ended(child: Child) -> Ended {
 
 /// Runs a command that reads `input`.
 pub(crate) fn feed(url: &str, arguments: &[&str], input: &[u8]) -> Ended {
-    let mut child = command(url, arguments).stdin(Stdio::piped()).spawn().unwrap();
+    feed_command(command(url, arguments), input)
+}
+
+pub(crate) fn feed_command(mut command: Command, input: &[u8]) -> Ended {
+    let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = input.to_vec();
     let feeder = std::thread::spawn(move || stdin.write_all(&input));
@@ -111,7 +120,7 @@ pub(crate) fn at(node: &Node) -> &str {
 }
 
 /// A folder with the file `name` in it, and the file's path.
-fn file(name: &str, bytes: &[u8]) -> (TempDir, String) {
+pub(crate) fn file(name: &str, bytes: &[u8]) -> (TempDir, String) {
     let folder = TempDir::new().unwrap();
     let path = folder.path().join(name);
     std::fs::write(&path, bytes).unwrap();
@@ -433,26 +442,19 @@ fn doctor_names_a_remedy_for_what_is_wrong() {
 }
 
 #[test]
-fn a_node_with_a_write_token_wants_it_for_writing_only() {
-    let folder = TempDir::new().unwrap();
-    let secret = folder.path().join("token");
-    std::fs::write(&secret, "s3cret\n").unwrap();
-    let node = Node::start(&["--no-bootstrap", "--write-token", &text(&secret)]);
-    let path = folder.path().join("a.bin");
+fn a_refused_upload_of_any_size_says_that_the_key_is_the_reason() {
+    let node = Node::locked();
+    let with_key = |key, arguments: &[&str]| run_with(at(&node), &[("GOSSIP_CDN_KEY", key)], arguments);
     for bytes in [b"a".to_vec(), noise(20 << 20, 1)] {
-        std::fs::write(&path, &bytes).unwrap();
-        let path = text(&path);
-        let refused = run(at(&node), &["put", &path]).expect(1);
-        assert!(refused.said.contains("--token"), "{}", refused.said);
-        run(at(&node), &["put", &path, "--token", "wrong"]).expect(1);
-        let put = run(at(&node), &["put", &path, "--token", "s3cret"]).expect(0);
+        let (_folder, path) = file("a.bin", &bytes);
+        let refused = with_key("root:wrong", &["put", &path]).expect(1);
+        assert!(refused.said.contains("key"), "{}", refused.said);
+        let put = with_key(ROOT, &["put", &path]).expect(0);
         let id = id_of(put.lines()[0]);
-        assert!(run(at(&node), &["get", id]).expect(0).out == bytes, "reading needs no token");
-        run(at(&node), &["rm", id]).expect(1);
-        let removed = ended(command(at(&node), &["rm", id]).env("GOSSIP_CDN_TOKEN", "s3cret").spawn().unwrap());
-        assert!(!removed.expect(0).said.contains("s3cret"));
+        assert!(run(at(&node), &["get", id]).expect(0).out == bytes);
+        with_key("root:wrong", &["rm", id]).expect(1);
+        with_key(ROOT, &["rm", id]).expect(0);
     }
-    assert!(!run(at(&node), &["put", "--help"]).expect(0).text().contains("s3cret"));
 }
 
 #[test]

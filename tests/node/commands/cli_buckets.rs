@@ -3,6 +3,7 @@
 use gossip_cdn_cluster::Node;
 
 use crate::access::closed::{ELSEWHERE, failure, run};
+use crate::commands::cli::{at, run_with};
 
 #[test]
 fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
@@ -13,13 +14,15 @@ fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
         write(name, text);
     }
     let put = |flags: &[&str]| run(&node, &[&["put", path, "--to", "site/v1"], flags].concat());
-    assert_eq!(put(&["--token", &node.issue(&["write"])]), node.url("/site/v1/\n"));
-    let versions = || ["/site/v1/css/a%20b%3F.css", "/site/v1/empty"].map(|path| node.get(path).header("version").to_owned());
+    let first = run_with(at(&node), &[("GOSSIP_CDN_KEY", &node.issue(&["write"]))], &["put", path, "--to", "site/v1"]);
+    assert_eq!(first.expect(0).text(), node.url("/site/v1/\n"));
+    let versions = || ["/site/v1/css/a%20b%3F.css", "/site/v1/empty"].map(|path| node.read(path).header("version").to_owned());
     let before = versions();
     write("index.html", "two");
     put(&["--public"]);
     assert_eq!((&*node.get_with("/site/v1/", &[ELSEWHERE]).text(), versions()), ("two", before));
     node.get("/site/v1/.env").problem(404);
+    node.get("/site/v2/index.html").problem(401);
     assert!(failure(&node, &["put", path, path, "--to", "site"]).contains("two files"));
 
     let link = run(&node, &["put", &format!("{path}/index.html"), "--name", "a.txt", "--to", "site/blobs"]);
@@ -29,6 +32,24 @@ fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
     assert!(run(&node, &["versions", link.trim()]).contains("site/blobs/a.txt"));
     run(&node, &["rm", link.trim()]);
     assert!(failure(&node, &["get", link.trim()]).contains("410"));
+}
+
+#[test]
+fn a_bucket_or_a_prefix_is_made_public_listable_and_private_again() {
+    let node = Node::locked();
+    node.write("/shop/img/a.png", b"a");
+    node.write("/shop/orders.csv", b"b");
+    for (change, readers, expected) in [
+        ("public shop/img/", "public under img/", [true, false, false]),
+        ("public shop/img/ --list", "public under img/, listable", [true, true, false]),
+        ("public shop", "public, listable", [true, true, true]),
+        ("private shop --list", "public", [true, false, true]),
+        ("private shop", "private", [false, false, false]),
+    ] {
+        run(&node, &format!("bucket {change}").split(' ').collect::<Vec<_>>());
+        assert_eq!(run(&node, &["bucket", "ls"]).split("  ").nth(1), Some(readers));
+        assert_eq!(["/shop/img/a.png", "/shop/img/", "/shop/orders.csv"].map(|path| node.get(path).status == 200), expected, "{change}");
+    }
 }
 
 #[test]
