@@ -154,10 +154,11 @@ impl Client {
             Channel::Any => self.http.request(method, format!("{}{path}", self.node)),
             Channel::Private(http) => http.request(method, format!("{}{path}", self.node)),
             // The connector adds its own TLS, so awc must not. The headers make the node build links with the user's URL.
-            Channel::Pinned(http) => http
-                .request(method, format!("http://{}{path}", self.node.host_and_port()))
-                .insert_header((header::HOST, self.node.authority()))
-                .insert_header(("x-forwarded-proto", if self.node.is_https() { "https" } else { "http" })),
+            Channel::Pinned(http) => {
+                let request = http.request(method, format!("http://{}{path}", self.node.host_and_port()));
+                let request = request.insert_header((header::HOST, self.node.authority()));
+                if self.node.is_https() { request.insert_header(("x-forwarded-proto", "https")) } else { request }
+            }
         };
         match &self.key {
             Some(key) => request.no_decompress().bearer_auth(key.reveal()),
@@ -296,6 +297,16 @@ mod tests {
     fn a_query_has_what_was_given() {
         let query = [("order", Some("name".into())), ("limit", None), ("name", Some("a b/é&.jpg".into()))];
         assert_eq!(with_query("/blobs", &query), "/blobs?order=name&name=a%20b%2F%C3%A9%26%2Ejpg");
+    }
+
+    #[actix_web::test]
+    async fn a_pinned_request_names_the_users_url_and_never_claims_to_be_unencrypted() {
+        for (node, target, scheme) in [("http://a", "http://a:80/x", None), ("https://a", "http://a:443/x", Some("https"))] {
+            let request = Client::new(node.parse().unwrap()).pinned(Pin::default()).unwrap().read("/x");
+            let [host, claimed] =
+                ["host", "x-forwarded-proto"].map(|name| request.headers().get(name).map(|value| value.to_str().unwrap()));
+            assert_eq!((request.get_uri().to_string().as_str(), host, claimed), (target, Some("a"), scheme));
+        }
     }
 
     #[actix_web::test]

@@ -65,7 +65,9 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
         log!(module_path!(), Level::INFO, bytes, micros, "answered");
     }
     let subject = details.subject.as_deref();
-    if matches!(status, 401 | 403 | 429) || error.is_some_and(|error| BUSY.contains(&error)) {
+    // The command line sends this request to find out whether it needs a key.
+    let is_probe = path == "/-/whoami" && !request.headers().contains_key(header::AUTHORIZATION);
+    if (matches!(status, 401 | 403 | 429) && !is_probe) || error.is_some_and(|error| BUSY.contains(&error)) {
         let Some(suppressed) = REFUSALS.lock().admit() else { return };
         let suppressed = (suppressed > 0).then_some(suppressed);
         log!(AUDIT, Level::INFO, suppressed, "refused");

@@ -47,7 +47,7 @@ fn a_bucket_or_a_prefix_is_made_public_listable_and_private_again() {
         ("private shop", "private", [false, false, false]),
     ] {
         run(&node, &format!("bucket {change}").split(' ').collect::<Vec<_>>());
-        assert_eq!(run(&node, &["bucket", "ls"]).split("  ").nth(1), Some(readers));
+        assert_eq!(run(&node, &["bucket", "ls"]).rsplit("  ").nth(1), Some(readers));
         assert_eq!(["/shop/img/a.png", "/shop/img/", "/shop/orders.csv"].map(|path| node.get(path).status == 200), expected, "{change}");
     }
 }
