@@ -422,6 +422,13 @@ mod tests {
     }
 
     #[test]
+    fn an_exposed_node_and_unencrypted_keys_are_warnings() {
+        let verdicts = |status: Value| [exposed(&status), plain_keys(&status)].map(|found| found.map(|finding| finding.verdict));
+        assert_eq!(verdicts(json!({"exposed": true, "plain_keys": 0})), [Some(Verdict::Warning), None]);
+        assert_eq!(verdicts(json!({"exposed": false, "plain_keys": 2})), [None, Some(Verdict::Warning)]);
+    }
+
+    #[test]
     fn damage_that_nobody_mended_is_a_fault() {
         let verdict = |missing: u64, found: u64| damage(Ok(&json!({"damage": {"missing": missing, "found": found}}))).verdict;
         assert_eq!([verdict(0, 0), verdict(0, 2), verdict(1, 0)], [Verdict::Fine, Verdict::Warning, Verdict::Fault]);

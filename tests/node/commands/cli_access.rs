@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use gossip_cdn_cluster::{Node, ROOT, Start, key_id};
+use gossip_cdn_cluster::{Node, ROOT, key_id};
 
 use crate::commands::cli::{at, command, ended, feed_command, file, run, run_with};
 use crate::commands::middleman::{Hold, Middleman};
@@ -133,12 +133,4 @@ fn share_prefers_the_advertised_address_to_loopback() {
     node.write("/app/a.txt", b"a");
     let shared = run(at(&node), &["share", "app/a.txt"]).expect(0);
     assert!(shared.text().starts_with("http://192.0.2.1:7701/app/a.txt?share=") && !shared.said.contains("loopback"), "{shared:?}");
-}
-
-#[test]
-fn doctor_warns_about_an_open_node_beyond_loopback() {
-    let flags = ["--no-bootstrap", "--advertise", "http://127.0.0.1:9"].map(String::from).into();
-    let node = Node::start_with(Start { listen: "0.0.0.0:0".into(), flags, ..Start::default() });
-    let doctor = run(&at(&node).replace("0.0.0.0", "127.0.0.1"), &["doctor"]);
-    assert!(doctor.lines().iter().any(|line| line.starts_with("warning") && line.contains("the node is open")), "{}", doctor.text());
 }
