@@ -61,7 +61,7 @@ const MAX_UPLOADS: usize = 256;
 /// Each upload uses a connection and perhaps an open file. With more of them, the process runs out of descriptors
 /// first.
 const MAX_UPLOADS_MOST: usize = 10_000;
-/// The default limit of a locked node. Half of them may be idle, which takes less than 100 MiB.
+/// The default limit of a locked node. Half of them may be idle, which takes roughly 100 MiB.
 const MAX_CONNECTIONS: usize = 8192;
 const MAX_CONNECTIONS_LEAST: usize = 16;
 const MAX_CONNECTIONS_MOST: usize = 1 << 24;

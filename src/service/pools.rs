@@ -12,8 +12,8 @@ use gossip_cdn_server::pool::{Client, Permit, Pool};
 use crate::auth::Principal;
 use crate::{Error, Service, Settings};
 
-/// Most bytes of request bodies that a node buffers: sixteen of the largest XML bodies.
-const MAX_BUFFERED: usize = 64 << 20;
+/// Most bytes of request bodies that a node buffers: eight of the largest XML bodies.
+const MAX_BUFFERED: usize = 32 << 20;
 /// Most zip archives that a node writes at once. A guess.
 const MAX_ZIPS: usize = 16;
 /// Most event streams of a locked node. A guess: each open page has two.
