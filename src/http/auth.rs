@@ -12,8 +12,8 @@ mod watched;
 
 use std::borrow::Cow;
 
-use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use base64::Engine as _;
@@ -96,6 +96,8 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
     match exposure {
         Some(exposure) => exposure.confine(response.headers_mut()),
         None if status.is_client_error() || status.is_server_error() => {}
+        // The default service lists the methods of a path. Health checks of proxies ask for that.
+        None if status == StatusCode::NO_CONTENT && request.method() == Method::OPTIONS => {}
         None => *response = HttpResponse::from_error(problem(&Error::internal("the route declares no right"))),
     }
     if status == StatusCode::PRECONDITION_FAILED && !may_read_target(request) {
