@@ -84,6 +84,14 @@ impl Node {
         self.as_admin("GET", path)
     }
 
+    /// The GUID of the blob or object at a path.
+    pub fn guid_of(&self, path: &str) -> String {
+        let answer = self.as_admin("HEAD", path);
+        assert_eq!(answer.status, 200, "{path}");
+        let named = path.strip_prefix("/blobs/").and_then(|rest| rest.split(['/', '?']).next());
+        named.unwrap_or_else(|| answer.header("blob")).to_owned()
+    }
+
     /// Sends a PUT, with the admin key if the node has one.
     pub fn write(&self, path: &str, body: &[u8]) -> Answer {
         self.ask_with(&self.admin_key(), "PUT", path, &[], Some(body))

@@ -260,8 +260,8 @@ fn a_key_for_one_bucket_sees_no_other_in_lists_and_events() {
     for hidden in ["/other/in/a", "/app-2/in/a", "/app/out/a", "/app/inside"] {
         assert_eq!(node.write(hidden, b"x").status, 201);
     }
-    let visible = node.write("/app/in/a", b"x");
-    assert_eq!(events.next("record").1["id"], visible.header("blob"));
+    node.write("/app/in/a", b"x");
+    assert_eq!(events.next("record").1["id"], node.guid_of("/app/in/a"));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn a_failed_precondition_does_not_tell_a_write_only_key_the_hash() {
     let [node] = network();
     let stored = node.write("/app/a", b"secret");
     let hash = stored.header("etag").trim_matches('"');
-    for path in ["/app/a".to_owned(), format!("/blobs/{}", stored.header("blob"))] {
+    for path in ["/app/a".to_owned(), format!("/blobs/{}", node.guid_of("/app/a"))] {
         for (method, body) in [("PUT", Some(&b"x"[..])), ("DELETE", None)] {
             let refused = |may| node.ask_with(&node.issue(&[may]), method, &path, &[("if-match", "\"other\"")], body);
             let (blind, reader) = (refused("write,delete"), refused("read,write,delete"));
@@ -278,6 +278,18 @@ fn a_failed_precondition_does_not_tell_a_write_only_key_the_hash() {
             assert!(reader.header("etag").contains(hash), "{method} {path}: {reader:?}");
         }
     }
+}
+
+#[test]
+fn restoring_a_version_by_its_guid_needs_the_write_right_on_the_object() {
+    let [node] = network();
+    let version = node.write("/app/in/a", b"a").header("version").to_owned();
+    let path = format!("/blobs/{}?from_version={version}", node.guid_of("/app/in/a"));
+    let restore = |may| node.ask_with(&node.issue(&[may]), "PUT", &path, &[], Some(b"")).status;
+    assert_eq!(
+        ["read,delete", "write:other", "write:app/out/", "create", "create:app", "write:app/in/"].map(restore),
+        [403, 403, 403, 403, 403, 200]
+    );
 }
 
 #[test]

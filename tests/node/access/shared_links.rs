@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise, root_key_variables};
 
 use crate::access::keys::network;
+use crate::api::expected::GUID;
 
 /// Creates a shared link with this query for `POST /shares`. Returns its path and query.
 pub(crate) fn share(node: &Node, key: &str, query: &str) -> String {
@@ -111,8 +112,8 @@ fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
     for inside in ["/app/trip/a.txt", "/app/trip/day/b.txt"] {
         node.write(inside, b"inside");
     }
-    for outside in ["/app/hidden.txt", "/app/404.html", "/app/trips/hidden.txt", "/app/trip.txt", "/other/trip/hidden.txt"] {
-        node.write(outside, b"hidden");
+    for outside in ["/app/unshared.txt", "/app/404.html", "/app/trips/unshared.txt", "/app/trip.txt", "/other/trip/unshared.txt"] {
+        node.write(outside, b"unshared");
     }
     let link = share(&node, &node.issue(&["read:app/trip/"]), "bucket=app&key=trip/");
     let token = token_of(&link);
@@ -120,22 +121,22 @@ fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
 
     let list = node.get(&link).text();
     let targets = [format!("./a.txt?share={token}"), format!("./day/?share={token}"), format!("?zip&amp;share={token}")];
-    assert!(targets.iter().all(|target| list.contains(target)) && !list.contains("hidden") && !list.contains("../"), "{list}");
+    assert!(targets.iter().all(|target| list.contains(target)) && !list.contains("unshared") && !list.contains("../"), "{list}");
     assert_eq!(["/app/trip/a.txt", "/app/trip/day/b.txt"].map(|path| open(path).text()), ["inside"; 2]);
     assert!(open("/app/trip/day/").text().contains("b.txt"));
     let zip = String::from_utf8_lossy(&open("/app/trip/?zip").body).into_owned();
-    assert!(zip.starts_with("PK") && zip.contains("day/b.txt") && !zip.contains("hidden"), "{zip}");
+    assert!(zip.starts_with("PK") && zip.contains("day/b.txt") && !zip.contains("unshared"), "{zip}");
 
-    let beside = ["/app/", "/app/?zip", "/app/hidden.txt", "/app/trip.txt", "/app/trips/", "/app/trips/hidden.txt", "/other/trip/"];
+    let beside = ["/app/", "/app/?zip", "/app/unshared.txt", "/app/trip.txt", "/app/trips/", "/app/trips/unshared.txt", "/other/trip/"];
     for path in beside {
         open(path).problem(403);
     }
-    for path in ["/app/trip/missing", "/app/trip/%2E%2E/hidden.txt", "/app/trip/..%2Fhidden.txt"] {
+    for path in ["/app/trip/missing", "/app/trip/%2E%2E/unshared.txt", "/app/trip/..%2Funshared.txt"] {
         open(path).problem(404);
     }
     open("/-/buckets/app?prefix=trip/").problem(401);
     node.put(&format!("/app/trip/a.txt?share={token}"), b"x").problem(401);
-    for wider in ["", "trips/", "hidden.txt"] {
+    for wider in ["", "trips/", "unshared.txt"] {
         node.ask(&node.issue(&["read:app/trip/"]), "POST", &format!("/shares?bucket=app&key={wider}")).problem(403);
     }
 }
@@ -143,10 +144,10 @@ fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
 #[test]
 fn a_link_has_the_public_url_and_the_file_name() {
     let node = Node::locked_with(&["--public-url", "https://files.example.org"]);
-    let blob = node.write("/my%20report.pdf", b"a").header("blob").to_owned();
+    node.write(&format!("/blobs/{GUID}/my%20report.pdf"), b"a");
     node.write("/app/docs/my%20plan.txt", b"a");
     for (query, path) in [
-        (format!("blob={blob}"), format!("/blobs/{blob}/my%20report.pdf")),
+        (format!("blob={GUID}"), format!("/blobs/{GUID}/my%20report.pdf")),
         ("bucket=app&key=docs/my%20plan.txt".to_owned(), "/app/docs/my%20plan.txt".to_owned()),
     ] {
         let answer = node.as_admin("POST", &format!("/shares?{query}")).json();
