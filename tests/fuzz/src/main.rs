@@ -1,0 +1,54 @@
+//! Runs the access fuzzer for longer than the test suite does. The exit code is 1 if it finds a leak.
+
+#![expect(clippy::print_stdout, reason = "the result is this program's output")]
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use gossip_cdn_fuzz::{Target, run, start_node};
+
+/// Asks a node for a private object in many spellings, and checks that only the right key gets it.
+///
+/// By default it starts the gossip-cdn binary from its own folder, so build that first.
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// The number of different requests. Each is sent without a key, with a key for another bucket, and with the right key
+    #[arg(long, default_value_t = 100_000)]
+    requests: u64,
+    /// The seed from which the requests are generated
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The number of connections
+    #[arg(long, default_value_t = 4)]
+    threads: usize,
+    /// Tests a running node instead, such as http://127.0.0.1:7701. This overwrites objects in the buckets backups and other
+    #[arg(long, value_name = "URL", requires_all = ["key", "other_key"])]
+    node: Option<String>,
+    /// A key of that node that may read and write everything
+    #[arg(long, value_name = "ID:SECRET", requires = "node")]
+    key: Option<String>,
+    /// A key of that node that may not read the bucket backups
+    #[arg(long, value_name = "ID:SECRET", requires = "node")]
+    other_key: Option<String>,
+}
+
+fn main() -> ExitCode {
+    let Arguments { requests, seed, threads, node, key, other_key } = Arguments::parse();
+    gossip_cdn_cluster::overtime::allow();
+    let (_node, target) = if let (Some(url), Some(key), Some(other_key)) = (node, key, other_key) {
+        (None, Target { authority: url.trim_start_matches("http://").trim_end_matches('/').to_owned(), key, other_key })
+    } else {
+        let (node, target) = start_node();
+        (Some(node), target)
+    };
+    match run(&target, seed, requests, threads) {
+        Ok(report) => {
+            println!("no leak in {requests} requests of seed {seed}\n{report}");
+            ExitCode::SUCCESS
+        }
+        Err(finding) => {
+            println!("{finding}");
+            ExitCode::FAILURE
+        }
+    }
+}
