@@ -281,15 +281,15 @@ fn a_failed_precondition_does_not_tell_a_write_only_key_the_hash() {
 }
 
 #[test]
-fn restoring_a_version_by_its_guid_needs_the_write_right_on_the_object() {
+fn restoring_a_version_by_its_guid_needs_the_read_and_write_rights_on_the_object() {
     let [node] = network();
     let version = node.write("/app/in/a", b"a").header("version").to_owned();
     let path = format!("/blobs/{}?from_version={version}", node.guid_of("/app/in/a"));
     let restore = |may| node.ask_with(&node.issue(&[may]), "PUT", &path, &[], Some(b"")).status;
-    assert_eq!(
-        ["read,delete", "write:other", "write:app/out/", "create", "create:app", "write:app/in/"].map(restore),
-        [403, 403, 403, 403, 403, 200]
-    );
+    for too_little in ["read,delete", "write", "read,create", "read,write:other", "read,write:app/out/"] {
+        assert_eq!(restore(too_little), 403, "{too_little}");
+    }
+    assert_eq!(restore("read,write:app/in/"), 200);
 }
 
 #[test]

@@ -170,12 +170,11 @@ fn has(list: &str, name: &str) -> bool {
 }
 
 impl Admits {
-    fn includes(self, client: &str, target: &Target, path: &str) -> bool {
+    fn includes(self, client: &str, target: &Target) -> bool {
         let (is_admin, has_key) = (has(ADMINS, client), has(ADMINS, client) || has(ISSUED, client));
         let rights = client.split_once(':').filter(|_| has(target.scoped, client)).map_or(client, |(rights, _)| rights);
         let may = |right| is_admin || rights == "admin" || !rights.contains(':') && rights.split(',').any(|named| named == right);
-        // The link of a folder opens paths in that folder, and a GUID is not such a path.
-        let has_link = has(target.links, client) && !(client == "folder-link" && path.starts_with("/blobs/"));
+        let has_link = has(target.links, client);
         match self {
             Anybody => true,
             AnyKey => has_key,
@@ -258,12 +257,12 @@ impl Matrix {
 
     /// Sends a request as every client, and describes the answers that differ from the table.
     fn check(&self, method: &str, path: &str, admits: Admits, target: &Target) -> Vec<String> {
-        let (admitted, refused): (Vec<_>, Vec<_>) = self.clients.iter().partition(|client| admits.includes(client.name, target, path));
+        let (admitted, refused): (Vec<_>, Vec<_>) = self.clients.iter().partition(|client| admits.includes(client.name, target));
         let (mut wrong, before) = (Vec::new(), self.node.root());
         for client in refused {
             let expected = match client.name {
                 // A client with a valid key is never asked to log in.
-                name if AnyKey.includes(name, target, path) => &[403][..],
+                name if AnyKey.includes(name, target) => &[403][..],
                 _ if client.link.is_some() || target.is_public && matches!(admits, Listers) => &[401, 403],
                 _ => &[401],
             };

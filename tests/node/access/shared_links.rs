@@ -131,6 +131,8 @@ fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
     for path in beside {
         open(path).problem(403);
     }
+    let by_guid = |path| open(&format!("/blobs/{}", node.guid_of(path))).status;
+    assert_eq!(["/app/trip/a.txt", "/app/trips/unshared.txt", "/other/trip/unshared.txt"].map(by_guid), [200, 403, 403]);
     for path in ["/app/trip/missing", "/app/trip/%2E%2E/unshared.txt", "/app/trip/..%2Funshared.txt"] {
         open(path).problem(404);
     }
