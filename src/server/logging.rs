@@ -30,7 +30,7 @@ pub enum LogFormat {
 
 /// A filter of the log that cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("invalid --log filter: {0}; valid examples are `info` and `info,gossip_cdn=debug`")]
+#[error("--log: invalid filter: {0}; valid examples are `info` and `info,gossip_cdn=debug`")]
 pub struct FilterError(#[from] ParseError);
 
 /// Starts the log of this process. Call it once. `filter` is a level, and levels of targets: `info`, or
