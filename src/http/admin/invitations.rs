@@ -174,8 +174,9 @@ fn is_of(member: &Member, guest: &str) -> bool {
 }
 
 fn owner_key(service: &Service) -> Result<OwnerKey, Error> {
+    service.require_locked()?;
     let why = "This node does not have its owner's key. Use the node that created the network, a guest's first node, or a node \
-               that joined with the output of `gossip-cdn key backup`. Open networks do not use invitations.";
+               that joined with the output of `gossip-cdn key backup`.";
     service
         .store
         .identity()

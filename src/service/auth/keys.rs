@@ -58,10 +58,10 @@ impl Service {
         Ok(self.driver.change_ledger(LedgerChange::RevokeKey(id)).await??)
     }
 
-    /// Refuses on an open node, which has neither keys nor shared links.
+    /// Refuses on an open node, which has no keys, shared links or invitations.
     pub fn require_locked(&self) -> Result<(), Error> {
-        let why = "This node is open, so anybody can read and write, and it has no keys or shared links. To lock a new node, start it \
-                   with GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET set, or with --closed.";
+        let why = "This node is open, so anybody can read and write, and it has no keys, shared links or invitations. To lock a new \
+                   node, start it with GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET set, or with --closed.";
         if self.settings.is_locked { Ok(()) } else { Err(Error::Conflict("open-network", why.to_owned())) }
     }
 
