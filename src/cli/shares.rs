@@ -6,7 +6,7 @@ use std::str::FromStr;
 use awc::http::{Method, Uri};
 use clap::Args;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::link::LinkToken;
+use gossip_cdn_protocol::model::grant::link::SignedLink;
 use gossip_cdn_schema::keys;
 use gossip_cdn_schema::time::Span;
 use percent_encoding::percent_decode_str;
@@ -64,7 +64,7 @@ impl FromStr for Target {
 }
 
 fn token(link: &str) -> Result<String, &'static str> {
-    let token = share_token(split_link(link).1).filter(|token| token.parse::<LinkToken>().is_ok());
+    let token = share_token(split_link(link).1).filter(|token| token.parse::<SignedLink>().is_ok());
     token.map(str::to_owned).ok_or("expected a complete shared link, including its ?share= parameter")
 }
 

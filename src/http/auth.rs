@@ -19,7 +19,7 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::link::{self, LinkToken};
+use gossip_cdn_protocol::model::grant::link::{self, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::request::{self, Action};
@@ -52,7 +52,7 @@ pub(crate) async fn admit(request: &HttpRequest, service: &Service, key: Option<
     let resource = key.as_ref().map(KeyPath::resource).or(blob.map(Resource::Blob));
     let principal =
         if service.settings.is_locked { Box::pin(authenticate(request, service, resource)).await? } else { Principal::Everybody };
-    let link = link_token(request).and_then(|token| token.parse::<LinkToken>().ok()).map(|token| token.claims.creator);
+    let link = link_token(request).and_then(|token| token.parse::<SignedLink>().ok()).map(|token| token.claims.creator);
     request::identify(request, service.identify(&principal, link, request::sender_of(request).address));
     let path = request.match_info().as_str();
     if resource.is_none() && (OPEN.contains(&path) || OPEN_BELOW.iter().any(|start| path.starts_with(start))) {

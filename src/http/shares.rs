@@ -3,7 +3,7 @@
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, post};
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::link::{LinkToken, PARAMETER};
+use gossip_cdn_protocol::model::grant::link::{PARAMETER, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::access::ShareResponse;
@@ -82,7 +82,7 @@ pub(crate) async fn unshare(
     audit(&request, Action::Admin);
     let incomplete =
         |_| Error::Invalid("bad-link", "This is not the token of a shared link. Check that you have copied all of it.".to_owned());
-    service.revoke_link(&principal, &token.parse::<LinkToken>().map_err(incomplete)?).await?;
+    service.revoke_link(&principal, &token.parse::<SignedLink>().map_err(incomplete)?).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -28,7 +28,7 @@ use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, NotAdmitted, Scope};
 use crate::model::calls::{ClientCall, Target};
 use crate::model::grant::ledger::{Ledger, LedgerChange};
-use crate::model::grant::link::LinkToken;
+use crate::model::grant::link::SignedLink;
 use crate::model::grant::{Invalid, IssuedKey};
 use crate::model::horizon::{Horizon, MODEST};
 use crate::model::ids::{BlobId, NodeId, PublicKey};
@@ -341,7 +341,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Checks that a link has neither expired nor been revoked. The caller checks its signature and its creator.
-    pub fn check_link(&self, token: &LinkToken, now: Now) -> Result<(), Invalid> {
+    pub fn check_link(&self, token: &SignedLink, now: Now) -> Result<(), Invalid> {
         let until = token.claims.until;
         if now.wall >= until {
             return Err(Invalid::Expired(until));

@@ -5,7 +5,7 @@
 //! 2. A node verifies each signature once and caches the result. It checks expiry and revocation on every request.
 
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
-use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, LinkToken};
+use gossip_cdn_protocol::model::grant::link::{Creator, LinkClaims, SignedLink};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::{Invalid, NEVER};
 use gossip_cdn_protocol::model::object::ObjectError;
@@ -21,7 +21,7 @@ use crate::{Error, Service};
 impl Service {
     /// Signs a link that is valid for that many seconds. The caller has checked that the principal may read what it
     /// shares, or has just uploaded it.
-    pub fn create_link(&self, principal: &Principal, shared: &Shared, seconds: u64) -> Result<LinkToken, Error> {
+    pub fn create_link(&self, principal: &Principal, shared: &Shared, seconds: u64) -> Result<SignedLink, Error> {
         let creator = self.creator(principal)?;
         let (identity, random) = (self.store.identity(), clock::entropy().map_err(Error::internal)?);
         let claims = LinkClaims {
@@ -42,7 +42,7 @@ impl Service {
     /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`] and not an error,
     /// because the resource may be public.
     pub async fn authenticate_link(&self, token: &str, resource: Resource<'_>, sender: Sender) -> Result<Principal, Error> {
-        let verdict = match (token.parse::<LinkToken>(), resource) {
+        let verdict = match (token.parse::<SignedLink>(), resource) {
             (Ok(token), Resource::Blob(blob)) if token.claims.folder.is_some() => self.verify_in_folder(token, blob).await?,
             (Ok(token), _) => self.verify_link(token, resource).await?,
             (Err(_), _) => Err(Invalid::Unknown),
@@ -54,7 +54,7 @@ impl Service {
     }
 
     /// Revokes one link. An administrator may revoke any link, and every other key only the links that it created.
-    pub async fn revoke_link(&self, principal: &Principal, token: &LinkToken) -> Result<(), Error> {
+    pub async fn revoke_link(&self, principal: &Principal, token: &SignedLink) -> Result<(), Error> {
         if self.creator(principal)? != token.claims.creator {
             self.authorize(principal, Right::Admin, Resource::Node)?;
         }
@@ -63,13 +63,13 @@ impl Service {
 
     /// Verifies a folder's link for an object that is named by its GUID. Every refusal has the same reason, so that it
     /// does not reveal whether the object exists.
-    async fn verify_in_folder(&self, token: LinkToken, blob: BlobId) -> Result<Result<Shared, Invalid>, Error> {
+    async fn verify_in_folder(&self, token: SignedLink, blob: BlobId) -> Result<Result<Shared, Invalid>, Error> {
         let record = self.store.blob(blob)?.filter(|_| !self.is_foreign_object(blob)).unwrap_or_default();
         let Some(object) = payloads(&record).find_map(|payload| payload.object.as_deref()) else { return Ok(Err(Invalid::Unknown)) };
         Ok(self.verify_link(token, Resource::Object(self.buckets.owner, &object.bucket, &object.key)).await?.or(Err(Invalid::Unknown)))
     }
 
-    async fn verify_link(&self, token: LinkToken, resource: Resource<'_>) -> Result<Result<Shared, Invalid>, Error> {
+    async fn verify_link(&self, token: SignedLink, resource: Resource<'_>) -> Result<Result<Shared, Invalid>, Error> {
         let Some(shared) = claimed(&token, resource) else { return Ok(Err(Invalid::Unknown)) };
         let claims = token.claims;
         let (keys, validity) = self.driver.look(move |node, now| (node.signer_keys(claims.signer), node.check_link(&token, now))).await?;
@@ -123,7 +123,7 @@ impl AuthState {
 }
 
 /// What the token must have been signed for, if it is to open the resource.
-fn claimed(token: &LinkToken, resource: Resource<'_>) -> Option<Shared> {
+fn claimed(token: &SignedLink, resource: Resource<'_>) -> Option<Shared> {
     match (token.claims.folder, resource) {
         (None, Resource::Blob(blob)) => Some(Shared::Blob(blob)),
         (None, Resource::Object(owner, bucket, key)) => Some(Shared::Blob(BlobId::of_key(owner, bucket, key))),

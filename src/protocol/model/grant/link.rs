@@ -51,7 +51,7 @@ pub struct LinkClaims {
 
 /// The token of a shared link. Its text is a secret, so it has no `Debug`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct LinkToken {
+pub struct SignedLink {
     /// What the token claims.
     pub claims: LinkClaims,
     /// The signer's signature of [`LinkClaims::signed_bytes`].
@@ -60,8 +60,8 @@ pub struct LinkToken {
 
 impl LinkClaims {
     /// Signs a link to `target`: the GUID of a blob, or of a folder's bucket and prefix. `key` is the signer's.
-    pub fn sign(self, target: BlobId, key: &SecretKey) -> LinkToken {
-        LinkToken { claims: self, signature: key.sign(&self.signed_bytes(target)) }
+    pub fn sign(self, target: BlobId, key: &SecretKey) -> SignedLink {
+        SignedLink { claims: self, signature: key.sign(&self.signed_bytes(target)) }
     }
 
     /// The bytes that the signature covers.
@@ -80,7 +80,7 @@ impl LinkClaims {
     }
 }
 
-impl LinkToken {
+impl SignedLink {
     /// The id by which the link is revoked. It is a hash of the token, so nobody can choose it.
     pub fn id(&self) -> KeyId {
         let hash = blake3::hash(&self.encode());
@@ -115,7 +115,7 @@ impl LinkToken {
 }
 
 /// Parses a token, without checking its signature.
-impl FromStr for LinkToken {
+impl FromStr for SignedLink {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
@@ -123,7 +123,7 @@ impl FromStr for LinkToken {
     }
 }
 
-impl fmt::Display for LinkToken {
+impl fmt::Display for SignedLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&URL_SAFE_NO_PAD.encode(self.encode()))
     }
@@ -137,7 +137,7 @@ mod tests {
     fn a_token_opens_only_its_target_and_no_letter_of_it_can_be_changed() {
         let (key, target) = (SecretKey::from([1; 32]), BlobId(Uuid::max()));
         let verified = |text: &str, target| {
-            let token = text.parse::<LinkToken>().ok()?;
+            let token = text.parse::<SignedLink>().ok()?;
             key.public().has_signed(&token.claims.signed_bytes(target), token.signature).then_some(token.claims)
         };
         for creator in [Creator::AdminKey, Creator::Issued(KeyId(7))] {
