@@ -36,6 +36,7 @@ use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
 use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
+use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::auth::{FAILED_LOGINS, RootKey};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 pub use join::Join;
@@ -331,6 +332,7 @@ impl NodeConfig {
             cluster: self.cluster.clone(),
             limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
             admin_key,
+            link_aliases: LinkAliases::default(),
             max_requests: self.max_connections.or_else(|| closed.then(default_max_connections)).map(|most| most / 2),
             failed_logins: self.failed_logins,
             is_locked: closed,

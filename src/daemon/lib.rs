@@ -45,6 +45,7 @@ use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_server::{problem, request, serve};
+use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::multipart::MultipartUploads;
 use gossip_cdn_service::{Service, Settings, jobs};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Writer};
@@ -250,7 +251,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
     let ((store, writer), (advertised, lan)) = Box::pin(open(&config, address, &dir)).await?;
     let credentials = store.identity().node_credentials;
-    let settings = config.http_settings(&advertised, credentials.is_some(), admin_key(&dir, &store.identity()));
+    let mut settings = config.http_settings(&advertised, credentials.is_some(), admin_key(&dir, &store.identity()));
     log_access(&config, &settings);
     let health = Health::default();
     let writer = spawn_writer(move || writer.run(), health.vital())?;
@@ -276,6 +277,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     };
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
+    settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
     let (server, streams, uploads) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;

@@ -18,10 +18,11 @@
 //! | module | contents |
 //! |---|---|
 //! | `principal`, `credentials` | who sent a request, and how that is verified |
-//! | `keys`, `links` | issuing and revoking access keys and shared links |
+//! | `keys`, `links`, `aliases` | issuing and revoking access keys and shared links |
 //! | `throttle` | the limit on failed logins |
 //! | `denial` | the error messages |
 
+mod aliases;
 mod credentials;
 mod denial;
 mod keys;
@@ -34,6 +35,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload, Record};
 pub use gossip_cdn_server::exposure::Exposure;
 
+pub use self::aliases::LinkAliases;
 pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey};
 pub use self::denial::Denial;
 pub use self::keys::KeyRequest;

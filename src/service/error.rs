@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use gossip_cdn_protocol::history::message::MAX_BODY;
 use gossip_cdn_protocol::io::{NoHolder, WriteError};
-use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_LINKS, MAX_REVOKED_TO_ISSUE};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE};
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
 use gossip_cdn_protocol::model::object::ObjectError;
@@ -264,9 +264,8 @@ impl From<LedgerError> for Error {
             ),
             LedgerError::TooManyLinks => Self::Conflict(
                 "too-many-links",
-                format!(
-                    "{MAX_REVOKED_LINKS} unexpired links are already revoked, which is the limit. Revoke the key that created the link instead."
-                ),
+                "Too many unexpired links are already revoked. Ask an administrator to revoke this link, or the key that created it."
+                    .to_owned(),
             ),
             LedgerError::Unknown => Self::NotFound(
                 "unknown-access-key",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::timeout::ClientTimeout;
 
-use crate::auth::RootKey;
+use crate::auth::{LinkAliases, RootKey};
 use crate::blobs::Limits;
 
 /// The operator's settings for the APIs.
@@ -33,6 +33,8 @@ pub struct Settings {
     pub admin_key: Option<AdminKey>,
     /// The key from the node's configuration.
     pub root_key: Option<RootKey>,
+    /// How shared links name these two keys.
+    pub link_aliases: LinkAliases,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.

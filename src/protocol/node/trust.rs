@@ -340,13 +340,14 @@ impl<S: Store> Node<S> {
         if key.expulsions < self.expulsions() { Err(Invalid::Exposed) } else { Ok(()) }
     }
 
-    /// Checks that a link has neither expired nor been revoked. The caller checks its signature and its creator.
+    /// Checks that a link has not expired, and that neither it nor its creator is revoked. The caller checks the rest.
     pub fn check_link(&self, token: &SignedLink, now: Now) -> Result<(), Invalid> {
         let until = token.claims.until;
         if now.wall >= until {
             return Err(Invalid::Expired(until));
         }
-        if self.ledger.is_revoked(token.id(), until) { Err(Invalid::Revoked) } else { Ok(()) }
+        let is_revoked = self.ledger.is_revoked(token.id(), until) || self.ledger.is_revoked(token.claims.creator.id(), until);
+        if is_revoked { Err(Invalid::Revoked) } else { Ok(()) }
     }
 
     /// How many nodes of this node's owner were expelled.

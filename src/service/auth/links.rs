@@ -1,7 +1,7 @@
 //! Creates, verifies and revokes shared links. [`gossip_cdn_protocol::model::grant::link`] defines their tokens.
 //!
-//! 1. A link never outlives the key that created it. A link from a root key stops working on a node whose root key
-//!    has been changed.
+//! 1. A link never outlives the key that created it. [`super::LinkAliases`] ensures this for the admin key and the root
+//!    key.
 //! 2. A node verifies each signature once and caches the result. It checks expiry and revocation on every request.
 
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
@@ -25,6 +25,7 @@ impl Service {
         let creator = self.creator(principal)?;
         let (identity, random) = (self.store.identity(), clock::entropy().map_err(Error::internal)?);
         let claims = LinkClaims {
+            target: self.target_of(shared),
             until: self.expiry(seconds)?.min(principal.issued_key().map_or(NEVER, |key| key.until)),
             creator,
             signer: identity.id,
@@ -36,7 +37,7 @@ impl Service {
             },
             nonce: u32::from_be_bytes(std::array::from_fn(|n| random[n])),
         };
-        Ok(claims.sign(self.target_of(shared), &identity.secret.into()))
+        Ok(claims.sign(&identity.secret.into()))
     }
 
     /// Verifies the token in a request for `resource`. An invalid token is [`Principal::Rejected`] and not an error,
@@ -55,10 +56,16 @@ impl Service {
 
     /// Revokes one link. An administrator may revoke any link, and every other key only the links that it created.
     pub async fn revoke_link(&self, principal: &Principal, token: &SignedLink) -> Result<(), Error> {
-        if self.creator(principal)? != token.claims.creator {
-            self.authorize(principal, Right::Admin, Resource::Node)?;
+        let (claims, is_admin) = (token.claims, self.allows(principal, Right::Admin, Resource::Node));
+        if self.creator(principal)? != claims.creator && !is_admin {
+            return Err(principal.refusal(Right::Admin).into());
         }
-        Ok(self.driver.change_ledger(LedgerChange::RevokeLink(token.id(), token.claims.until)).await??)
+        match self.check_token(*token).await? {
+            Ok(()) => Ok(self.driver.change_ledger(LedgerChange::RevokeLink { id: token.id(), until: claims.until, is_admin }).await??),
+            // The link does not work anyway, so the ledger needs no entry for it.
+            Err(Invalid::Expired(_) | Invalid::Revoked | Invalid::Exposed) => Ok(()),
+            Err(why @ (Invalid::Unknown | Invalid::Foreign)) => Err(Denial::Link(why).into()),
+        }
     }
 
     /// Verifies a folder's link for an object that is named by its GUID. Every refusal has the same reason, so that it
@@ -70,36 +77,31 @@ impl Service {
     }
 
     async fn verify_link(&self, token: SignedLink, resource: Resource<'_>) -> Result<Result<Shared, Invalid>, Error> {
-        let Some(shared) = claimed(&token, resource) else { return Ok(Err(Invalid::Unknown)) };
+        match claimed(&token, resource).filter(|shared| self.target_of(shared) == token.claims.target) {
+            Some(shared) => Ok(self.check_token(token).await?.map(|()| shared)),
+            None => Ok(Err(Invalid::Unknown)),
+        }
+    }
+
+    /// Checks a token's signature, its expiry time, and that neither the link nor its creator is revoked.
+    async fn check_token(&self, token: SignedLink) -> Result<Result<(), Invalid>, Error> {
         let claims = token.claims;
         let (keys, validity) = self.driver.look(move |node, now| (node.signer_keys(claims.signer), node.check_link(&token, now))).await?;
-        let signed = claims.signed_bytes(self.target_of(&shared));
-        if let Err(why) = keys.and_then(|keys| self.auth.verify(&keys, &signed, token.signature)).and(validity) {
-            return Ok(Err(why));
+        match (keys.and_then(|keys| self.auth.verify(&keys, &claims.signed_bytes(), token.signature)).and(validity), claims.creator) {
+            (Ok(()), Creator::Issued(id)) => self.check_key(id).await,
+            (verdict, _) => Ok(verdict),
         }
-        let validity = match claims.creator {
-            Creator::Issued(id) => self.check_key(id).await?,
-            Creator::RootKey(theirs) if self.root_fingerprint().is_some_and(|ours| ours != theirs) => Err(Invalid::Revoked),
-            Creator::RootKey(_) | Creator::AdminKey => Ok(()),
-        };
-        Ok(validity.map(|()| shared))
     }
 
     fn creator(&self, principal: &Principal) -> Result<Creator, Error> {
         self.require_locked()?;
-        match (principal, self.root_fingerprint()) {
-            (Principal::Admin, _) => Ok(Creator::AdminKey),
-            (Principal::Root, Some(fingerprint)) => Ok(Creator::RootKey(fingerprint)),
-            (Principal::Issued(key), _) => Ok(Creator::Issued(key.id)),
-            _ => Err(principal.refusal(Right::Read).into()),
-        }
-    }
-
-    /// A hash of the root key. It is salted with the network's key, which a stranger who gets a link does not know.
-    fn root_fingerprint(&self) -> Option<u64> {
-        let (key, network) = (self.settings.root_key.as_ref()?, self.store.identity().node_credentials?.network);
-        let hash = blake3::keyed_hash(&network.0, format!("{}:{}", key.id, key.secret.reveal()).as_bytes());
-        hash.as_bytes().first_chunk().copied().map(u64::from_be_bytes)
+        let creator = match principal {
+            Principal::Admin => self.settings.link_aliases.admin.map(Creator::AdminKey),
+            Principal::Root => self.settings.link_aliases.root.map(Creator::RootKey),
+            Principal::Issued(key) => Some(Creator::Issued(key.id)),
+            Principal::Anonymous | Principal::Everybody | Principal::Link(_) | Principal::Rejected(_) => None,
+        };
+        Ok(creator.ok_or_else(|| principal.refusal(Right::Read))?)
     }
 
     fn target_of(&self, shared: &Shared) -> BlobId {

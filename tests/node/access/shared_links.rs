@@ -78,6 +78,10 @@ fn a_link_ends_on_all_nodes_with_its_key_or_when_its_creator_or_an_admin_revokes
     for stranger in [&other, &node.issue(&["read,write,delete"]), &node.issue(&["admin:app"])] {
         unshare(node, stranger, &by_creator).problem(403);
     }
+    // Made-up tokens must not fill the list of revocations.
+    let (start, token) = by_creator.split_once("?share=").unwrap();
+    let forged = format!("{start}?share={}{}", if token.starts_with('A') { 'B' } else { 'A' }, token.split_at(1).1);
+    assert!(unshare(node, &key, &forged).problem(403).contains("not valid"));
     assert!(is_open(&by_creator));
     assert_eq!(unshare(&nodes[1], &key, &by_creator).status, 204);
     assert_eq!(unshare(node, &node.issue(&["admin"]), &by_admin).status, 204);
@@ -95,14 +99,20 @@ fn a_link_ends_on_all_nodes_with_its_key_or_when_its_creator_or_an_admin_revokes
 }
 
 #[test]
-fn a_new_root_key_ends_the_links_of_the_old_one() {
+fn a_new_root_key_or_admin_key_ends_the_links_of_the_old_one_on_all_nodes() {
     let mut node = Node::locked();
-    let blob = node.upload("a.txt", b"a");
+    let member = node.add_member(&[]);
+    let blob = node.upload("a.txt?copies=2", b"a");
     let links = [ROOT, &node.admin_key()].map(|key| share_blob(&node, key, &blob));
-    for (root_key, statuses) in [(ROOT, [200, 200]), ("root:another-long-secret", [403, 200])] {
+    // The last row shows that the old root key does not bring its links back.
+    for (root_key, statuses) in [(ROOT, [200, 200]), ("root:another-long-secret", [403, 200]), (ROOT, [403, 403])] {
         node.server.kill();
+        if statuses[1] == 403 {
+            std::fs::remove_file(node.data.join("admin-key")).unwrap();
+        }
         node.restart_with_variables(root_key_variables(root_key));
         assert_eq!(links.each_ref().map(|link| node.get(link).status), statuses, "{root_key}");
+        eventually("the member agrees", || links.each_ref().map(|link| member.get(link).status) == statuses);
     }
 }
 

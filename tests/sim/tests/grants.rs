@@ -49,7 +49,7 @@ fn a_revocation_reaches_nodes_that_were_off_or_cut_off_and_outlives_all_restarts
 fn a_revoked_link_is_known_on_every_node_after_a_partition() {
     let (mut world, link) = (closed(3), KeyId(u64::MAX));
     let cut = world.split([2]);
-    change(&mut world, 2, LedgerChange::RevokeLink(link, NEVER));
+    change(&mut world, 2, LedgerChange::RevokeLink { id: link, until: NEVER, is_admin: true });
     assert!(!world.ledger(0).is_revoked(link, NEVER));
     world.mend(cut);
     world.run_for(seconds(30));

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::link::{CREATOR_BITS, LINK_BIT};
 use super::{Invalid, IssuedKey, KeyId};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
@@ -27,6 +28,8 @@ pub const MAX_REVOKED: usize = 4096;
 pub const MAX_REVOKED_TO_ISSUE: usize = 3000;
 /// With this many unexpired revocations of links, a node revokes no more links. So links cannot fill the list.
 pub const MAX_REVOKED_LINKS: usize = 1000;
+/// How many of these one key may revoke without the admin right. All such keys together may use half of them.
+pub const MAX_REVOKED_BY_CREATOR: usize = 100;
 /// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one message.
 pub const MAX_COUNTING: usize = 48;
 
@@ -46,8 +49,15 @@ pub enum LedgerChange {
     Issue(Box<IssuedKey>),
     /// Revoke a key.
     RevokeKey(KeyId),
-    /// Revoke the shared link that has this id and expiry time.
-    RevokeLink(KeyId, WallTime),
+    /// Revoke a shared link, or all links of a replaced admin key or root key.
+    RevokeLink {
+        /// The id of the link or key.
+        id: KeyId,
+        /// When the link expires.
+        until: WallTime,
+        /// Whether the client has the admin right.
+        is_admin: bool,
+    },
     /// Count bytes that a key has uploaded to this node.
     Charge(KeyId, u64),
 }
@@ -57,7 +67,7 @@ pub enum LedgerChange {
 pub enum LedgerError {
     /// [`MAX_CURRENT`] or [`MAX_REVOKED_TO_ISSUE`] is reached.
     TooManyKeys,
-    /// [`MAX_REVOKED_LINKS`] is reached.
+    /// [`MAX_REVOKED_LINKS`] or [`MAX_REVOKED_BY_CREATOR`] is reached.
     TooManyLinks,
     /// The ledger has no such key.
     Unknown,
@@ -162,12 +172,15 @@ impl Ledger {
                 }
                 self.keys.insert(key.id, LedgerEntry { key: *key, used: BTreeMap::new() });
             }
-            LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink(id, _) if self.revoked.contains_key(&id) => {}
+            LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink { id, .. } if self.revoked.contains_key(&id) => {}
             LedgerChange::RevokeKey(id) => {
                 self.revoked.insert(id, self.keys.get(&id).ok_or(LedgerError::Unknown)?.key.until);
             }
-            LedgerChange::RevokeLink(id, until) => {
-                if revoked().filter(|(id, _)| id.0 & super::link::LINK_BIT != 0).count() >= MAX_REVOKED_LINKS {
+            LedgerChange::RevokeLink { id, until, is_admin } => {
+                let links = || revoked().filter(|(other, _)| other.0 & LINK_BIT != 0);
+                let of_creator = links().filter(|(other, _)| (other.0 ^ id.0) & CREATOR_BITS == 0).count();
+                let is_over_share = links().count() >= MAX_REVOKED_LINKS / 2 || of_creator >= MAX_REVOKED_BY_CREATOR;
+                if links().count() >= MAX_REVOKED_LINKS || is_over_share && !is_admin {
                     return Err(LedgerError::TooManyLinks);
                 }
                 self.revoked.insert(id, until);
@@ -216,7 +229,6 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::model::grant::link::LINK_BIT;
     use crate::model::grant::scope::{KeyScope, MAX_PERMISSIONS, MAX_SCOPE};
     use crate::model::grant::tests::key;
     use crate::model::grant::{MAX_NAME, NEVER, Secret};
@@ -280,10 +292,21 @@ mod tests {
     fn revoked_links_leave_room_to_issue_and_revoke_keys() {
         let mut ledger = Ledger::default();
         let mut apply = |change| ledger.apply(change, node(0), NOW);
-        let link = |id: usize| LedgerChange::RevokeLink(KeyId(id as u64 | LINK_BIT), NEVER);
+        let link = |id: usize| LedgerChange::RevokeLink { id: KeyId(id as u64 | LINK_BIT), until: NEVER, is_admin: true };
         assert!((0..MAX_REVOKED_LINKS).all(|id| apply(link(id)).is_ok()));
         assert_eq!(apply(link(MAX_REVOKED_LINKS)), Err(LedgerError::TooManyLinks));
         assert_eq!((apply(LedgerChange::Issue(Box::new(key(1, 9)))), apply(LedgerChange::RevokeKey(KeyId(1)))), (Ok(()), Ok(())));
+    }
+
+    #[test]
+    fn one_key_cannot_use_up_the_revocations_of_other_keys_or_of_an_admin() {
+        let mut ledger = Ledger::default();
+        let mut revoked = |creator: u64, is_admin| {
+            let link = |n| LedgerChange::RevokeLink { id: KeyId(LINK_BIT | creator << 47 | n), until: NEVER, is_admin };
+            (0..150).take_while(|n| ledger.apply(link(*n), node(0), NOW).is_ok()).count()
+        };
+        assert_eq!([1, 2, 3, 4, 5, 6].map(|creator| revoked(creator, false)), [100, 100, 100, 100, 100, 0]);
+        assert_eq!(revoked(1, true), 150);
     }
 
     #[test]

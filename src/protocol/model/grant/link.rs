@@ -2,7 +2,7 @@
 //!
 //! 1. A link carries a token that a node has signed. No node stores the token. All nodes of the same owner can verify
 //!    it, so a new link works on all of them immediately.
-//! 2. The signature covers the GUID of the shared blob or folder, which the rest of the URL determines.
+//! 2. The token contains the GUID of the shared blob or folder, which must match the rest of the URL.
 //! 3. The token names the key that created the link. The link stops working when that key does.
 //! 4. Each link also has an id, by which it can be revoked on its own.
 
@@ -22,14 +22,16 @@ use crate::model::time::WallTime;
 pub const PARAMETER: &str = "share";
 /// The bit that is set in the id of a link, and clear in the id of a key.
 pub const LINK_BIT: u64 = 1 << 63;
+/// The bits that the ids of all links from one key share, so that the ledger can count the revocations of each key.
+pub const CREATOR_BITS: u64 = 0xffff << 47;
 
 /// The key that created a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Creator {
-    /// The admin key of the node that signed the link.
-    AdminKey,
-    /// The root key that has this fingerprint.
-    RootKey(u64),
+    /// The admin key of the node that signed the link. The node revokes this id when the key is replaced.
+    AdminKey(KeyId),
+    /// The root key of the node that signed the link. The node revokes this id when the key is changed or removed.
+    RootKey(KeyId),
     /// An issued key.
     Issued(KeyId),
 }
@@ -37,6 +39,8 @@ pub enum Creator {
 /// The signed contents of a link's token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkClaims {
+    /// The GUID of the shared blob, or of the shared folder's bucket and prefix.
+    pub target: BlobId,
     /// When the link expires.
     pub until: WallTime,
     /// The key that created the link.
@@ -58,33 +62,43 @@ pub struct SignedLink {
     pub signature: Signature,
 }
 
+impl Creator {
+    /// The id under which the key's revocation is recorded.
+    pub fn id(self) -> KeyId {
+        let (Self::AdminKey(id) | Self::RootKey(id) | Self::Issued(id)) = self;
+        id
+    }
+}
+
 impl LinkClaims {
-    /// Signs a link to `target`: the GUID of a blob, or of a folder's bucket and prefix. `key` is the signer's.
-    pub fn sign(self, target: BlobId, key: &SecretKey) -> SignedLink {
-        SignedLink { claims: self, signature: key.sign(&self.signed_bytes(target)) }
+    /// Signs the link. `key` is the signer's.
+    pub fn sign(self, key: &SecretKey) -> SignedLink {
+        SignedLink { claims: self, signature: key.sign(&self.signed_bytes()) }
     }
 
     /// The bytes that the signature covers.
-    pub fn signed_bytes(&self, target: BlobId) -> Vec<u8> {
-        [&b"gossip-cdn share 2"[..], target.0.as_bytes(), &self.encode()].concat()
+    pub fn signed_bytes(&self) -> Vec<u8> {
+        [&b"gossip-cdn share 2"[..], &self.encode()].concat()
     }
 
     fn encode(&self) -> Vec<u8> {
-        let (kind, creator) = match self.creator {
-            Creator::AdminKey => (0, 0),
-            Creator::RootKey(fingerprint) => (1, fingerprint),
-            Creator::Issued(id) => (2, id.0),
+        let kind = match self.creator {
+            Creator::AdminKey(_) => 0,
+            Creator::RootKey(_) => 1,
+            Creator::Issued(_) => 2,
         };
+        let (creator, guids) = (self.creator.id().0, [self.signer.0.into_bytes(), self.target.0.into_bytes()]);
         let (nonce, folder) = (self.nonce.to_be_bytes(), self.folder.unwrap_or(u16::MAX).to_be_bytes());
-        [&nonce[..], &self.until.0.to_be_bytes(), &[kind], &creator.to_be_bytes(), self.signer.0.as_bytes(), &folder].concat()
+        [&nonce[..], &self.until.0.to_be_bytes(), &[kind], &creator.to_be_bytes(), guids.as_flattened(), &folder].concat()
     }
 }
 
 impl SignedLink {
-    /// The id by which the link is revoked. It is a hash of the token, so nobody can choose it.
+    /// The id by which the link is revoked. Its [`CREATOR_BITS`] come from the creator, and the rest is a hash.
     pub fn id(&self) -> KeyId {
         let hash = blake3::hash(&self.encode());
-        KeyId(u64::from_be_bytes(std::array::from_fn(|n| hash.as_bytes()[n])) | LINK_BIT)
+        let hash = u64::from_be_bytes(std::array::from_fn(|n| hash.as_bytes()[n]));
+        KeyId(LINK_BIT | self.claims.creator.id().0 & CREATOR_BITS | hash & !CREATOR_BITS)
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -97,13 +111,15 @@ impl SignedLink {
         let (kind, rest) = rest.split_first()?;
         let (creator, rest) = rest.split_first_chunk()?;
         let (signer, rest) = rest.split_first_chunk()?;
+        let (target, rest) = rest.split_first_chunk()?;
         let (folder, signature) = rest.split_first_chunk()?;
         let claims = LinkClaims {
+            target: BlobId(Uuid::from_bytes(*target)),
             until: WallTime(u64::from_be_bytes(*until)),
-            creator: match (kind, u64::from_be_bytes(*creator)) {
-                (0, 0) => Creator::AdminKey,
-                (1, fingerprint) => Creator::RootKey(fingerprint),
-                (2, id) => Creator::Issued(KeyId(id)),
+            creator: match (kind, KeyId(u64::from_be_bytes(*creator))) {
+                (0, id) => Creator::AdminKey(id),
+                (1, id) => Creator::RootKey(id),
+                (2, id) => Creator::Issued(id),
                 _ => return None,
             },
             signer: NodeId(Uuid::from_bytes(*signer)),
@@ -134,21 +150,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_opens_only_its_target_and_no_letter_of_it_can_be_changed() {
-        let (key, target) = (SecretKey::from([1; 32]), BlobId(Uuid::max()));
-        let verified = |text: &str, target| {
+    fn no_letter_of_a_token_can_be_changed() {
+        let key = SecretKey::from([1; 32]);
+        let verified = |text: &str| {
             let token = text.parse::<SignedLink>().ok()?;
-            key.public().has_signed(&token.claims.signed_bytes(target), token.signature).then_some(token.claims)
+            key.public().has_signed(&token.claims.signed_bytes(), token.signature).then_some(token.claims)
         };
-        for creator in [Creator::AdminKey, Creator::Issued(KeyId(7))] {
-            let claims = LinkClaims { until: WallTime(2), creator, signer: NodeId(Uuid::max()), folder: Some(3), nonce: 4 };
-            let text = claims.sign(target, &key).to_string();
-            assert_eq!((verified(&text, target), verified(&text, BlobId(Uuid::nil()))), (Some(claims), None));
+        for creator in [Creator::AdminKey(KeyId(6)), Creator::Issued(KeyId(7))] {
+            let (target, signer) = (BlobId(Uuid::nil()), NodeId(Uuid::max()));
+            let claims = LinkClaims { target, until: WallTime(2), creator, signer, folder: Some(3), nonce: 4 };
+            let text = claims.sign(&key).to_string();
+            assert_eq!(verified(&text), Some(claims));
             for at in 0..text.len() {
                 let mut other = text.clone().into_bytes();
                 other[at] = if other[at] == b'A' { b'B' } else { b'A' };
-                assert_eq!(verified(str::from_utf8(&other).unwrap(), target), None, "{at}");
-                assert_eq!(verified(text.split_at(at).0, target), None, "{at}");
+                assert_eq!(verified(str::from_utf8(&other).unwrap()), None, "{at}");
+                assert_eq!(verified(text.split_at(at).0), None, "{at}");
             }
         }
     }
