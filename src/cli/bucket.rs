@@ -177,7 +177,7 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
         BucketCommand::Rm { target, recursive, connection } => remove(&connection.client().await?, &target, recursive).await?,
         BucketCommand::Public { target, list, connection } => {
             let bucket = configure(&connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
-            screen.line(&(text_of(&bucket, "url") + &escaped(&target.key)))?;
+            screen.line(&(text_of(&bucket, "url") + &escaped(&target.prefix())))?;
         }
         BucketCommand::Private { target, list, connection } => {
             if list && !target.key.is_empty() {
@@ -250,7 +250,7 @@ pub(super) async fn configure(
     listable: Option<bool>,
 ) -> Result<Value, CommandError> {
     let [public, listable] = [public, listable].map(|value| value.map(|value| value.to_string()));
-    let query = [("prefix", Some(target.key.clone())), ("public", public), ("listable", listable)];
+    let query = [("prefix", Some(target.prefix())), ("public", public), ("listable", listable)];
     client.change(Method::PATCH, &with_query(&format!("/-/buckets/{}", target.bucket), &query)).await
 }
 

@@ -8,7 +8,7 @@ use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse, ObjectResponse};
-use gossip_cdn_schema::keys::path_of;
+use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::auth::Resource;
@@ -48,7 +48,7 @@ pub(crate) struct NamesQuery {
 pub(crate) struct BucketChange {
     /// Whether everybody may read the objects under `prefix`.
     public: Option<bool>,
-    /// The key prefix to make public or private; the whole bucket by default.
+    /// The key prefix to make public or private, ending in a slash; the whole bucket by default.
     #[serde(default)]
     prefix: String,
     /// Whether everybody may also list the public objects, and download them as a zip archive.
@@ -146,6 +146,9 @@ pub(crate) async fn remove_bucket(
 impl BucketChange {
     fn apply(&self, config: &mut BucketConfig) -> Result<(), Error> {
         let invalid = |why: &str| Err(Error::Invalid("bad-settings", why.to_owned()));
+        if !is_folder(&self.prefix) {
+            return invalid("The prefix must end in a slash. Otherwise images would also cover images-private/.");
+        }
         match self.public {
             Some(is_public) => config.set_public(&self.prefix, is_public),
             None if !self.prefix.is_empty() => return invalid("The prefix parameter needs the public parameter."),

@@ -45,7 +45,7 @@ pub(super) async fn complete_multipart_upload(
 /// Publishes the object, and returns its facts.
 async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: OwnedMutexGuard<()>) -> Result<Metadata, ApiError> {
     let (bucket, key) = (&input.bucket, &input.key);
-    let (upload, mut plan) = call.service.multipart.find(&input.upload_id, bucket, key).await?;
+    let (upload, mut plan) = call.service.multipart.find(&call.principal(), &input.upload_id, bucket, key).await?;
     call.bucket(bucket)?;
     let named = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default();
     let parts = choose(named, &upload.parts(0, MAX_PARTS.into()).await.map_err(upload_error)?)?;

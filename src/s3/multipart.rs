@@ -57,7 +57,7 @@ async fn put_part(
 
 pub(super) async fn upload_part(call: &Call, input: dto::UploadPartInput) -> Answer<dto::UploadPartOutput> {
     let dto::UploadPartInput { bucket, key, upload_id, part_number, body, .. } = input;
-    let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
+    let (upload, plan) = call.service.multipart.find(&call.principal(), &upload_id, &bucket, &key).await?;
     let intake = Intake::of_body(call, Algorithm::among(&plan.object.system_metadata)).await?;
     let system_metadata = put_part(call, (&bucket, upload, part_number), intake, chunks(body)).await?;
     Ok(S3Response::new(with_checksum!(system_metadata, UploadPartOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
@@ -65,7 +65,7 @@ pub(super) async fn upload_part(call: &Call, input: dto::UploadPartInput) -> Ans
 
 pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInput) -> Answer<dto::UploadPartCopyOutput> {
     let dto::UploadPartCopyInput { bucket, key, upload_id, part_number, copy_source, copy_source_range, .. } = input;
-    let (upload, plan) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
+    let (upload, plan) = call.service.multipart.find(&call.principal(), &upload_id, &bucket, &key).await?;
     let found = read::source(call, &copy_source)?;
     let size = found.payload.size;
     let range = match copy_source_range.as_deref().map(dto::Range::parse) {
@@ -86,7 +86,7 @@ pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInpu
 
 pub(super) async fn list_parts(call: &Call, input: dto::ListPartsInput) -> Answer<dto::ListPartsOutput> {
     let dto::ListPartsInput { bucket, key, upload_id, max_parts, part_number_marker, .. } = input;
-    let (upload, _) = call.service.multipart.find(&upload_id, &bucket, &key).await?;
+    let (upload, _) = call.service.multipart.find(&call.principal(), &upload_id, &bucket, &key).await?;
     let (after, limit) = (part_number_marker.unwrap_or_default().try_into().unwrap_or(MAX_PARTS), list::limit(max_parts)?);
     let found = upload.parts(after, limit + 1).await.map_err(upload_error)?;
     let listed = |part: &StoredPart| {
@@ -114,6 +114,6 @@ pub(super) async fn list_parts(call: &Call, input: dto::ListPartsInput) -> Answe
 
 pub(super) async fn abort_multipart_upload(call: &Call, input: dto::AbortMultipartUploadInput) -> Answer<dto::AbortMultipartUploadOutput> {
     let dto::AbortMultipartUploadInput { bucket, key, upload_id, .. } = input;
-    call.service.multipart.abort(&upload_id, &bucket, &key).await?;
+    call.service.multipart.abort(&call.principal(), &upload_id, &bucket, &key).await?;
     Ok(S3Response::new(Default::default()))
 }

@@ -107,7 +107,7 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
 async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), ApiError> {
     call.may(Right::Delete, Resource::Object(call.service.buckets.owner, bucket, key))?;
     check_name(key, version)?;
-    call.service.buckets.delete(bucket, key, &expected.condition(call, bucket, key)?).await?;
+    call.service.buckets.delete(&call.principal(), bucket, key, &expected.condition(call, bucket, key)?).await?;
     Ok(())
 }
 

@@ -49,7 +49,7 @@ use crate::{Error, Service};
 pub enum Resource<'a> {
     /// The node as a whole: its status, settings, keys and messages, and the blobs outside buckets.
     Node,
-    /// The invitations and expulsions of a closed network.
+    /// Who belongs to a closed network: its invitations, introductions and expulsions.
     Membership,
     /// The owner key, which signs invitations and expulsions.
     OwnerKey,
@@ -102,7 +102,7 @@ impl Service {
             };
         };
         let is_foreign = self.settings.is_locked && owner != self.buckets.owner;
-        if is_foreign && right != Right::Read {
+        if is_foreign && right != Right::Read && self.buckets.owner == OwnerId::FOUNDER {
             // The founder may delete what an expelled guest has left behind. The core refuses all other such writes.
             return self.authorize(principal, Right::Admin, Resource::Node);
         }

@@ -188,9 +188,9 @@ impl Buckets {
     }
 
     /// Deletes a key, and waits until the live members know that. Returns whether it was there.
-    pub async fn delete(&self, bucket: &str, key: &str, condition: &Condition) -> Result<bool, Error> {
+    pub async fn delete(&self, author: &Principal, bucket: &str, key: &str, condition: &Condition) -> Result<bool, Error> {
         let blob = self.id(bucket, key);
-        let was_there = match self.blobs.delete(blob, condition).await {
+        let was_there = match self.blobs.delete(author, blob, condition).await {
             Ok(_) => true,
             Err(Error::Deleted(_) | Error::Precondition(None)) => false,
             Err(Error::UnknownBlob) => return Ok(false),
@@ -220,7 +220,7 @@ impl Buckets {
             let written = match decide(stored)? {
                 Edit::Keep => return Ok(false),
                 Edit::Write(settings) => Box::pin(self.write_settings(settings, unchanged)).await,
-                Edit::Delete => self.blobs.delete(blob, &unchanged).await.map(drop),
+                Edit::Delete => self.blobs.delete(&Principal::Admin, blob, &unchanged).await.map(drop),
             };
             if !matches!(written, Err(Error::Precondition(_) | Error::Deleted(_))) {
                 written?;

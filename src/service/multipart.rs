@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
+use gossip_cdn_protocol::model::grant::IssuedKey;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{NodeId, Payload, WallTime};
 use gossip_cdn_server::clock;
@@ -37,7 +39,7 @@ pub const MAX_PARTS: u16 = 10_000;
 /// Most unfinished uploads at one node. A guess: a list reads them all.
 const MAX_UPLOADS: usize = 10_000;
 /// The entry of an object's system metadata that names its upload.
-const UPLOAD: &str = "upload";
+pub(crate) const UPLOAD: &str = "upload";
 
 /// The system metadata of an object: its entity tag, checksum and parts.
 type Metadata = BTreeMap<String, String>;
@@ -181,16 +183,18 @@ impl MultipartUploads {
         writing.await.map_err(|_| Error::Stopped)?.map_err(upload_error)
     }
 
-    /// The upload with that id, if it is for that key.
-    pub async fn find(&self, id: &str, bucket: &str, key: &str) -> Result<(Multipart, Plan), Error> {
+    /// The upload with that id, if it is for that key. An author without the write right finds only its own uploads.
+    pub async fn find(&self, author: &Principal, id: &str, bucket: &str, key: &str) -> Result<(Multipart, Plan), Error> {
         let upload = self.store.multipart(UploadId::read(id)?.upload);
         let plan = upload.plan().await.map_err(upload_error)?;
-        if plan.object.bucket == bucket && plan.object.key == key { Ok((upload, plan)) } else { Err(Error::UnknownUpload) }
+        let began = |issued: &IssuedKey| plan.charged_to.as_ref().is_some_and(|charged| charged.key == issued.id.0);
+        let may_touch = author.issued_key().is_none_or(|issued| began(issued) || issued.scope.allows(Right::Write, bucket, key));
+        if may_touch && plan.object.bucket == bucket && plan.object.key == key { Ok((upload, plan)) } else { Err(Error::UnknownUpload) }
     }
 
     /// Removes an upload and its parts.
-    pub async fn abort(&self, id: &str, bucket: &str, key: &str) -> Result<(), Error> {
-        let (upload, _) = self.find(id, bucket, key).await?;
+    pub async fn abort(&self, author: &Principal, id: &str, bucket: &str, key: &str) -> Result<(), Error> {
+        let (upload, _) = self.find(author, id, bucket, key).await?;
         let _lock = self.lock(upload.id).await;
         self.remove(&upload).await.map_err(upload_error)
     }

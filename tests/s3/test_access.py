@@ -129,11 +129,12 @@ class Access(WithBucket):
         self.refused("AccessDenied", s3.copy_object, **self.at, CopySource=other)
         changed = {"MetadataDirective": "REPLACE", "ContentEncoding": "gzip"}
         self.refused("AccessDenied", s3.copy_object, **self.at, CopySource=self.at, **changed)
-        # The rights of the key that completes an upload count, whoever began it.
-        for first in [s3, self.a.s3]:
+        # The key can neither complete its own upload, nor touch that of another key.
+        for first, code in [(s3, "AccessDenied"), (self.a.s3, "NoSuchUpload")]:
             upload = {**self.at, "UploadId": first.create_multipart_upload(**self.at)["UploadId"]}
-            parts = [{"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"new")["ETag"]}]
-            self.refused("AccessDenied", s3.complete_multipart_upload, **upload, MultipartUpload={"Parts": parts})
+            parts = [{"PartNumber": 1, "ETag": first.upload_part(**upload, PartNumber=1, Body=b"new")["ETag"]}]
+            self.refused(code, s3.complete_multipart_upload, **upload, MultipartUpload={"Parts": parts})
+        self.refused("NoSuchUpload", s3.abort_multipart_upload, **upload)
         self.assertEqual(self.read(), b"kept")
 
     def test_only_multipart_operations_are_forwarded(self):

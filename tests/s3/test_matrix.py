@@ -160,6 +160,9 @@ class Matrix(unittest.TestCase):
             # Being listable makes a difference only to listings.
             if bucket != "listable" or operation.startswith("List"):
                 expected = row.outcome if is_allowed(principal, row, bucket) else "refused"
+                if expected == "ok" and principal[1] == "create" and "upload" in row.arguments:
+                    # The upload belongs to the root key, and only the write right reaches the uploads of other keys.
+                    expected = "NoSuchUpload"
                 found = outcome(s3, operation, arguments(row.arguments, bucket, uploads[bucket]))
                 wrong += [f"{operation}, {principal}, {bucket}: {found} instead of {expected}"] * (found != expected)
         self.assertFalse(wrong, "\n" + "\n".join(wrong))

@@ -14,7 +14,7 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::{Error, Service};
 
 use crate::admin::network::before;
-use crate::auth::may::{MayAdmin, MayRead};
+use crate::auth::may::{MayAdmin, MayRead, Membership};
 use crate::body::JsonBody;
 use crate::errors::{
     HttpError, {self},
@@ -40,7 +40,7 @@ pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<Htt
     (status = 409, description = "The other node refused the connection, for example because it belongs to another cluster", content_type = "application/problem+json")))]
 #[post("/members")]
 pub(crate) async fn introduce(
-    _may: MayAdmin,
+    _may: MayAdmin<Membership>,
     introduction: JsonBody<Introduction>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {

@@ -7,6 +7,7 @@ use gossip_cdn_protocol::BlobId;
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{May, MayDelete};
+use crate::auth::principal;
 use crate::blobs::upload;
 use crate::errors::{HttpError, other_name};
 
@@ -49,7 +50,7 @@ pub(crate) async fn remove(request: &HttpRequest, service: &Service, blob: BlobI
     }
     // The core checks the preconditions, because an unknown or deleted blob gets its own error, whatever they say.
     let condition = upload::unchecked_condition(request.headers(), service, Some(blob))?;
-    let written = service.blobs.delete(blob, &condition).await?;
+    let written = service.blobs.delete(&principal(request), blob, &condition).await?;
     if request.query_string().split('&').any(|pair| pair.split('=').next() == Some("visible")) {
         service.blobs.make_visible(blob).await;
     }

@@ -26,7 +26,7 @@ use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::request::client_of;
-use gossip_cdn_service::auth::{Principal, Resource, Shared};
+use gossip_cdn_service::auth::{Denial, Principal, Resource, Shared};
 use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
 use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
 use gossip_cdn_service::quota::UploadMeter;
@@ -235,9 +235,14 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     let declared = content_type(headers)?.filter(|text| essence(text) != "application/x-www-form-urlencoded");
     let before = target.blob.map(|blob| service.store.blob(blob)).transpose()?.flatten();
     let before = before.as_ref().and_then(|record| record.winner()?.content.payload());
+    // A client that cannot read a blob must not learn its name, or publish what others will write to it.
+    let is_blind = target.blob.is_some() && target.object.is_none() && !auth::may_read_target(request);
+    if is_blind && query.public.is_some() && query.is_public(service, None)? {
+        return Err(Denial::Lacks(Right::Read).into());
+    }
     let (file_name, mut detector) = match &target.object {
         Some(object) => (None, TypeDetector::new(declared, Some(base_name(&object.key)))?),
-        None => refuse_coding(headers).and_then(|()| named(file_name(given.as_deref())?, declared, before))?,
+        None => refuse_coding(headers).and_then(|()| named(file_name(given.as_deref())?, declared, before.filter(|_| !is_blind)))?,
     };
     let (is_public, author) = (target.object.is_none() && query.is_public(service, before)?, auth::principal(request));
 

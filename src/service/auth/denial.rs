@@ -79,10 +79,9 @@ impl Denial {
                  has it.",
             ),
             Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
-            Self::NeedsRootKey => forbidden(
-                "right",
-                "An issued key cannot invite or expel nodes. Use the root key, or run the command on the node's machine.",
-            ),
+            Self::NeedsRootKey => {
+                forbidden("right", "An issued key cannot add or expel nodes. Use the root key, or run the command on the node's machine.")
+            }
             Self::NeedsAdminKey => forbidden(
                 "right",
                 "Only the admin key in the node's data folder can download the owner key. Run the command on the node's machine, as \

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::Blobs;
 use crate::Error;
 use crate::auth::{Denial, Principal};
+use crate::multipart::UPLOAD;
 
 /// The blobs that keys without the write right are publishing: at most one for each request in flight.
 pub(super) type Creating = Arc<Mutex<BTreeSet<BlobId>>>;
@@ -42,10 +43,10 @@ impl Blobs {
         let mut creation = Creation { creating: Arc::clone(&self.creating), blob, checked: VectorClock::default() };
         let record = self.store.blob(blob)?.unwrap_or_default();
         creation.checked = record.join();
-        // System metadata differs between attempts, because it names the multipart upload.
+        // Each attempt may be another multipart upload.
         let plain = |payload: &Payload| {
             let mut plain = payload.clone();
-            plain.object.iter_mut().for_each(|object| object.system_metadata.clear());
+            plain.object.iter_mut().for_each(|object| drop(object.system_metadata.remove(UPLOAD)));
             plain
         };
         let mut held = record.versions().iter().filter_map(|version| version.content.payload());

@@ -7,7 +7,7 @@ use gossip_cdn_protocol::model::condition;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, VectorClock, VersionId};
-use gossip_cdn_store::{Generation, version_cost};
+use gossip_cdn_store::{Generation, RECORD_OVERHEAD, version_cost};
 
 use super::Blobs;
 use crate::Error;
@@ -103,7 +103,11 @@ impl Blobs {
     }
 
     /// Writes a tombstone over everything this node has seen of the blob.
-    pub async fn delete(&self, blob: BlobId, condition: &Condition) -> Result<Written, Error> {
+    pub async fn delete(&self, author: &Principal, blob: BlobId, condition: &Condition) -> Result<Written, Error> {
+        if condition.is_named() {
+            // The message history keeps such a request for ever, even if its condition fails.
+            self.quotas.charge(author, RECORD_OVERHEAD).await?;
+        }
         let write = Write { blob: Some(blob), change: Change::Delete, condition: None, expected: None, copies: 1, timeout: Duration::ZERO };
         Ok(self.write(write, condition, None).await?)
     }

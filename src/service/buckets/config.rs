@@ -44,15 +44,18 @@ pub(super) struct StoredSettings {
 }
 
 impl StoredSettings {
-    /// Reads the settings. Among concurrent versions, changed settings take precedence over defaults and deletes.
+    /// Reads the settings. Among concurrent versions, changed settings take precedence over defaults and deletes,
+    /// and an object is public only if all changed versions say so.
     pub(super) fn read(store: &Store, owner: OwnerId, bucket: &str) -> Result<Self, StoreError> {
         let record = store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default();
         let live = record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.payload()?.object.as_ref()?)));
-        let chosen = live.map(|(written, object)| (written, &object.system_metadata)).min_by_key(|(_, entries)| entries.is_empty());
+        let chosen = live.clone().map(|(written, object)| (written, &object.system_metadata)).min_by_key(|(_, entries)| entries.is_empty());
         let created = chosen
             .filter(|_| record.winning_hash().is_some())
             .map(|(written, entries)| entries.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(written, WallTime).min(written));
-        Ok(Self { config: chosen.map(|(_, entries)| BucketConfig::decode(entries)).unwrap_or_default(), created, clock: record.join() })
+        let changed = live.map(|(_, object)| &object.system_metadata).filter(|entries| !entries.is_empty());
+        let config = changed.map(BucketConfig::decode).reduce(BucketConfig::restricted_by).unwrap_or_default();
+        Ok(Self { config, created, clock: record.join() })
     }
 }
 
@@ -60,6 +63,13 @@ impl BucketConfig {
     /// Whether everybody may read the object `key`, and so every object whose key starts with `key`.
     pub fn is_public(&self, key: &str) -> bool {
         self.public.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Resolves concurrent changes, so that neither of them undoes a restriction that the other has made.
+    fn restricted_by(self, other: Self) -> Self {
+        let public = self.public.union(&other.public).filter(|prefix| self.is_public(prefix) && other.is_public(prefix)).cloned().collect();
+        let (max_bytes, max_objects) = (self.max_bytes.or(other.max_bytes), self.max_objects.or(other.max_objects));
+        Self { public, is_listable: self.is_listable && other.is_listable, max_bytes, max_objects, ..self }
     }
 
     pub(crate) fn has_quota(&self) -> bool {
@@ -114,6 +124,17 @@ mod tests {
         assert!(config.is_public("a") && config.is_listable);
         config.set_public("", false);
         assert_eq!(config.encode(WallTime(7)), entries(&[("created", "7"), ("versioning", "on")]));
+    }
+
+    #[test]
+    fn a_concurrent_change_of_the_quota_does_not_make_a_private_bucket_public_again() {
+        let config = |pairs| BucketConfig::decode(&entries(pairs));
+        let limited = BucketConfig { max_bytes: Some(9), ..config(&[("public", ""), ("listable", "")]) };
+        for narrowed in [config(&[]), config(&[("public:img/", "")])] {
+            let expected = BucketConfig { max_bytes: Some(9), ..narrowed.clone() };
+            assert_eq!(limited.clone().restricted_by(narrowed.clone()), expected);
+            assert_eq!(narrowed.restricted_by(limited.clone()), expected);
+        }
     }
 
     #[test]

@@ -66,7 +66,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /messages/{id}", "", AdminsAnd("read")),
     ("POST /messages", "", AdminsAnd("write create")),
     ("PUT /messages/history/{id}", "", AdminsAnd("")),
-    ("POST /members", "", AdminsAnd("")),
+    ("POST /members", "", Only("admin-key root")),
     ("DELETE /members/{id}", "", AdminsAnd("")),
     ("POST /-/placement", "", AdminsAnd("")),
     ("POST /scrub", "", AdminsAnd("")),

@@ -68,7 +68,7 @@ fn a_bucket_holds_exactly_its_quota_at_one_node() {
     assert_eq!(node.ask(&key, "DELETE", "/app/aa").status, 204);
     assert_eq!(usage(&node, "app")["bytes"], 9 * cost);
 
-    let narrow = node.issue(&["read:app/0"]);
+    let narrow = node.issue(&["read:app/0/"]);
     assert_eq!(node.ask(&narrow, "GET", "/-/buckets").json()["buckets"][0].get("usage"), Some(&Value::Null));
     limit(&node, "app", "public=true&listable=true");
     node.get("/-/buckets/app").problem(401);

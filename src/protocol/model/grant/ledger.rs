@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn the_largest_ledger_fits_into_one_message() {
-        let permission = format!("{:a<1$}", "read:photos/", MAX_SCOPE / MAX_PERMISSIONS);
+        let permission = format!("{:a<1$}/", "read:photos/", MAX_SCOPE / MAX_PERMISSIONS - 1);
         let largest = IssuedKey {
             secret: Secret::new("a".repeat(MAX_NAME)),
             name: "\"".repeat(MAX_NAME),

@@ -155,6 +155,9 @@ impl FromStr for Permission {
             "a permission with a valid bucket name, such as read,write:photos"
         } else if prefix.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\' | '*')) {
             "a permission with a literal prefix: wildcards, quotes, backslashes and control characters are not allowed"
+        } else if !prefix.is_empty() && !prefix.ends_with('/') {
+            // Otherwise `images` would also cover `images-private/`.
+            "a permission whose prefix ends in a slash, such as read:shop/images/"
         } else if rights & Right::Metrics.bit() != 0 {
             "a valid permission: the metrics right cannot be limited to a bucket"
         } else if rights & Right::Admin.bit() != 0 && !prefix.is_empty() {
@@ -213,10 +216,12 @@ mod tests {
         for text in ["admin", "read,write:photos", "delete:backups/a b:c/"] {
             assert_eq!(text.parse::<Permission>().unwrap().to_string(), text);
         }
-        for text in ["", "read,fly", "read:", "read:/a", "read:Photos", "read:photos/*", "metrics:photos", "admin:photos/a"] {
+        for text in
+            ["", "read,fly", "read:", "read:/a", "read:Photos", "read:photos/*", "metrics:photos", "admin:photos/a/", "read:photos/a"]
+        {
             assert!(text.parse::<Permission>().is_err(), "{text}");
         }
         assert!(KeyScope::parse([""; 0]).is_err() && KeyScope::parse(["read"; MAX_PERMISSIONS + 1]).is_err());
-        assert!(KeyScope::parse([format!("read:photos/{}", "a".repeat(MAX_SCOPE))]).is_err());
+        assert!(KeyScope::parse([format!("read:photos/{}/", "a".repeat(MAX_SCOPE))]).is_err());
     }
 }
