@@ -112,7 +112,10 @@ async fn path_to(service: &Service, shared: &Shared) -> Result<String, Error> {
         }
     };
     let record = service.blobs.record(blob).await?.unwrap_or_default();
-    let winner = record.winner().ok_or(Error::UnknownBlob)?;
+    let winner = record.winner().ok_or_else(|| {
+        let no_object = "There is no such object. To share a folder, end its name with a slash.";
+        if blob.is_of_key() { Error::NotFound("unknown-key", no_object.to_owned()) } else { Error::UnknownBlob }
+    })?;
     // A version that lost against a delete can still be read.
     record.versions().iter().find_map(|version| version.content.payload()).ok_or(Error::Deleted(winner.id()))?;
     Ok(link_of("", blob, winner.content.payload()))

@@ -21,11 +21,13 @@ impl Join {
     /// prints.
     pub(super) fn read(given: &str, has_root_key: bool) -> Result<Self, ConfigError> {
         if is_base_url(&base(given)) {
-            let no_key = "--join with a URL requires the network's root key: set GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET, or \
-                          pass an invitation instead";
+            let no_key = "--join with a URL requires the network's root key: set the same two variables as on the other node, such as \
+                          GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET, or pass an invitation instead";
             return if has_root_key { Ok(Self::Member(base(given))) } else { Err(ConfigError(no_key.into())) };
         }
         let unreadable = |error| {
+            // A URL may contain a password.
+            let given = given.rsplit('@').next().unwrap_or(given);
             ConfigError(format!(
                 "--join {given}: {error}; expected a URL such as http://10.0.0.2:7701, an invitation, or a file that contains one"
             ))

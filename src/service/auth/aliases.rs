@@ -59,7 +59,9 @@ impl LinkAliases {
 async fn replace(file: &Path, content: &str, replaced: Vec<KeyId>, driver: &Handle) -> Result<(), Error> {
     for id in replaced {
         driver.change_ledger(LedgerChange::RevokeLink { id, until: NEVER, is_admin: true }).await??;
-        tracing::info!("the admin key or root key has changed; revoked the shared links that this node created with the old key");
+        tracing::warn!(
+            "the root key or admin key of the last start is missing or has changed; the old key and its shared links no longer work"
+        );
     }
     let write = || {
         let draft = file.with_extension("new");

@@ -67,7 +67,7 @@ impl Denial {
             }
             Self::Lacks(right) => {
                 let sentence =
-                    format!("This key does not have the {} right that this request needs. Ask for a key that has it.", right.name());
+                    format!("This key does not have the {} right here. Check its permissions, and which buckets they name.", right.name());
                 forbidden("right", &sentence)
             }
             Self::Exists => {
