@@ -1,6 +1,6 @@
 //! The member's side of [`crate::enrolment`]: verifies that a new node has the root key, and invites it.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use actix_web::web::{Data, Payload};
@@ -8,6 +8,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, NodeCredentials};
 use gossip_cdn_protocol::{Member, NodeId, WallTime};
 use gossip_cdn_server::clock::{self, Clock};
+use gossip_cdn_server::pool::subnet_of;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::AUDIT;
 use parking_lot::Mutex;
@@ -43,10 +44,7 @@ struct Attempt {
 impl Attempts {
     /// Records an attempt, unless a limit is reached.
     fn begin(&self, joiner: NodeId, from: Option<IpAddr>, expected: blake3::Hash) -> bool {
-        let from = from.map(|ip| match ip.to_canonical() {
-            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-            ip @ IpAddr::V4(_) => ip,
-        });
+        let from = from.map(subnet_of);
         let mut attempts = self.0.lock();
         attempts.retain(|attempt| attempt.began.elapsed() < WINDOW);
         let is_allowed = attempts.len() < MAX_ATTEMPTS && attempts.iter().filter(|attempt| attempt.from == from).count() < MAX_PER_ADDRESS;
