@@ -234,7 +234,7 @@ pub enum Command {
     Layout(LayoutChange),
     /// Contact the node at that address.
     Introduce(String),
-    /// Issue, revoke or charge a grant.
+    /// Issue, revoke or charge an access key.
     Ledger(LedgerChange),
     /// Add a message to the history.
     Say(Say),
@@ -349,7 +349,7 @@ pub enum Reply {
     Layout(Result<(), LayoutError>),
     /// To [`Command::Introduce`].
     Introduce(Result<Member, CallError>),
-    /// To [`Command::Ledger`]. A new grant and a revocation are durable here, and now spread.
+    /// To [`Command::Ledger`]. A new key or a revocation is durable on this node, and is being sent to the others.
     Ledger(Result<(), LedgerError>),
     /// To [`Command::Say`].
     Say(Result<Said, SayError>),

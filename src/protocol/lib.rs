@@ -44,7 +44,7 @@
 //! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys |
 //! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |
 //! | [`history`] | the message log: causal broadcast and Multi-Paxos |
-//! | [`model`] | plain values: ids, clocks, versions, records, members, grants, the layout |
+//! | [`model`] | plain values: ids, clocks, versions, records, members, access keys, the layout |
 //! | [`planted`] | deliberate bugs that the simulator must detect |
 
 pub mod cas;

@@ -166,7 +166,7 @@ struct After {
     /// Replies that reveal what is being persisted.
     replies: Vec<(ClientCall, Reply)>,
     forgotten: Option<(ClientCall, Member)>,
-    /// The client that issued or revoked a grant.
+    /// The client that issued or revoked a key.
     granted: Option<ClientCall>,
 }
 

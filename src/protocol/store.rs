@@ -110,7 +110,7 @@ pub trait Store {
     /// client's write does not wait behind them. The pages of a newcomer's snapshot do not wait.
     fn is_behind(&self) -> bool;
 
-    /// The ledger of grants.
+    /// The ledger of access keys.
     fn ledger(&self) -> Result<Ledger, StoreError>;
 
     /// A committed decision about conditional writes.

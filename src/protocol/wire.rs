@@ -9,7 +9,7 @@
 //! | `n` | node id of the sender, in answers | | `b` | the message itself |
 //! | `i` | incarnation of the sender | | `s` | number of a sketch kept for the peer |
 //! | `o` | the sender is occupied, so send no sketch | | `f` | fingerprint of the message history |
-//! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of grants |
+//! | `h` | the message history, and whether it is young | | `g` | fingerprint of the ledger of keys |
 //! | `l` | fingerprint of the layout | | | |
 //!
 //! The table uses these terms:
@@ -20,7 +20,7 @@
 //! - A node is *occupied* while it reconciles with another peer or copies a snapshot.
 //! - A history is *young* if nothing has been decided or delivered in it.
 //! - The *layout* holds the replication settings and the nodes' capacities.
-//! - The *ledger* lists the issued tokens and key pairs (grants).
+//! - The *ledger* lists the issued access keys and the revocations.
 //!
 //! Every list has a maximum length, and every number must lie within the [`Horizon`]. The receiver rejects a message
 //! that exceeds these limits as malformed.

@@ -4,7 +4,7 @@
 //! - Every node of a closed network belongs to an **owner**. The **founder** is the owner who created the network. A
 //!   node trusts the nodes of its own owner and those of the founder.
 //! - A GUID that a node generates contains the id of its owner. A GUID without an owner is called **common**.
-//! - A **grant** is the set of permissions of a token or an S3 key pair. The **ledger** lists an owner's grants.
+//! - The **ledger** lists the access keys that an owner's nodes have issued or revoked.
 //!
 //! Ownership:
 //!
@@ -15,10 +15,10 @@
 //! 3. The check ignores whether the writer has been expelled since. Otherwise, nodes that received a version before the
 //!    expulsion would keep it while the other nodes reject it, and they would never converge.
 //!
-//! Grants:
+//! Access keys:
 //!
-//! 1. A node exchanges its ledger of grants only with nodes of the same owner.
-//! 2. New grants and revocations are pushed to all those nodes immediately. Anti-entropy repairs any other difference.
+//! 1. A node exchanges its ledger only with nodes of the same owner.
+//! 2. New keys and revocations are pushed to all those nodes immediately. Anti-entropy repairs any other difference.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

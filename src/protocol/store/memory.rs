@@ -19,7 +19,7 @@ use crate::model::record::Record;
 use crate::store::{Missing, Store};
 
 /// A map of records, empty at first, with either no payload or every payload. A clone is the same store. It
-/// keeps every payload, always has room, and has no layout, grants or history.
+/// keeps every payload, always has room, and has no layout, keys or history.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
     rows: Rc<RefCell<BTreeMap<RecordKey, (StateHash, Record)>>>,

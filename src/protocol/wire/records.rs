@@ -27,7 +27,7 @@ pub struct Digest {
     pub occupied: bool,
 }
 
-/// What differs from a digest; empty if all is equal and there are no grants.
+/// What differs from a digest; empty if all is equal and the ledger is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
     /// The answering node's fingerprint of the member list, if that list or the layout differs.

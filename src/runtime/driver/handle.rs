@@ -172,7 +172,7 @@ impl Handle {
         Ok(result)
     }
 
-    /// Issues, revokes or charges a grant.
+    /// Issues, revokes or charges an access key.
     pub async fn change_ledger(&self, change: LedgerChange) -> Result<Result<(), LedgerError>, Stopped> {
         let Reply::Ledger(result) = self.command(Command::Ledger(change)).await? else { return Err(Stopped) };
         Ok(result)
