@@ -42,7 +42,6 @@ pub(crate) struct Connection {
     /// Base URL of the node to connect to. If the node is locked, set GOSSIP_CDN_KEY=ID:SECRET or use `gossip-cdn login`
     /// [default: the node of the last login, or http://127.0.0.1:7701]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE")]
-    #[expect(rustdoc::bare_urls, reason = "the text is shown by --help")]
     node: Option<NodeUrl>,
 }
 
