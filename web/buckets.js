@@ -17,9 +17,8 @@ const PICTURE = 16 << 20;
 export function bucketsView(place) {
   const [, view, ...parts] = location.hash.split('/').map((part) => { try { return decodeURIComponent(part); } catch { return part; } });
   const [name, ...folders] = view === 'buckets' ? parts : [];
-  // A key may be limited to a prefix that is not a folder, such as "logs/2026-".
   const path = folders.join('/');
-  const prefix = entrances(name).includes(path) ? path : path.replace(/[^/]$/, '$&/');
+  const prefix = path.replace(/[^/]$/, '$&/');
   const body = h('div', null, h('p', { className: 'soft', role: 'status' }, general.loading));
   const more = h('button', { type: 'button', className: 'quiet', hidden: true, onclick: () => { wanted += 1; load(); } }, general.more);
   place.append(h('h1', { tabIndex: -1, className: 'trail' }, name ? trail(name, prefix) : texts.title), body, more);
@@ -73,7 +72,6 @@ function trail(bucket, prefix) {
   return [h('a', { href: '#/buckets' }, texts.title), ...names.flatMap((name, at) => [h('span', { className: 'soft' }, ' / '), step(name, at)])];
 }
 
-const folderOf = (key) => key.replace(/[^/]*$/, '');
 const pathOf = (bucket, key) => new URL(bucket.url).pathname + escaped(key);
 const isPublic = (bucket, key) => bucket.public || bucket.public_prefixes.some((prefix) => key.startsWith(prefix));
 
@@ -92,7 +90,7 @@ function list(buckets) {
 }
 
 const actions = (bucket, prefix, objects, done) => h('div', { className: 'row actions', 'data-id': '/' },
-  prefix === folderOf(prefix) ? links(bucket, prefix, objects) : null, may('admin', bucket.name) ? settings(bucket, done) : null, readers(bucket, prefix));
+  links(bucket, prefix, objects), may('admin', bucket.name) ? settings(bucket, done) : null, readers(bucket, prefix));
 
 /** The buttons that pass a folder on, open it and download it. Its plain link is offered only if that opens without a key. */
 function links(bucket, prefix, objects) {
@@ -121,11 +119,11 @@ function settings(bucket, done) {
 
 /** `tiles` keeps the pictures of the last drawing, so that the browser does not load them again. */
 function folder(bucket, prefix, folders, objects, tiles) {
-  const called = (key) => tame(key.slice(folderOf(prefix).length));
+  const called = (key) => tame(key.slice(prefix.length));
   const isPicture = (object) => /\.(avif|bmp|gif|jpe?g|png|svg|webp)$/i.test(object.key) && object.size <= PICTURE;
   const rows = [
     ...folders.map((key) => row(called(key), folderLink(bucket.name, key), texts.folder, '')),
-    ...objects.filter((object) => object.key !== folderOf(prefix) && !isPicture(object)).map((object) => row(called(object.key), `#/blob/${object.id}`, size(object.size), when(object.created))),
+    ...objects.filter((object) => object.key !== prefix && !isPicture(object)).map((object) => row(called(object.key), `#/blob/${object.id}`, size(object.size), when(object.created))),
   ];
   const before = new Map(tiles);
   tiles.clear();
@@ -140,7 +138,7 @@ function tile(bucket, prefix, object, name) {
   // Other bytes get another address, or the browser would show the picture that it has.
   const source = `${pathOf(bucket, object.key)}?of=${object.blake3}`;
   // One shared link serves all pictures of a folder.
-  const target = prefix === folderOf(prefix) ? { bucket: bucket.name, key: prefix } : { id: object.id };
+  const target = { bucket: bucket.name, key: prefix };
   opening({ ...target, public: isPublic(bucket, object.key) }, source).then((address) => { picture.src = address; }, () => picture.remove());
   return h('li', { 'data-id': name }, h('a', { href: `#/blob/${object.id}` }, picture, name), h('span', { className: 'soft' }, size(object.size)));
 }

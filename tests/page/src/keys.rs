@@ -155,7 +155,7 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
 #[test]
 fn a_limited_key_is_offered_only_what_it_may_do() {
     let node = Node::locked();
-    for path in ["/app/ada/a.svg", "/app/ada/log-1.svg", "/app/bob/b.svg", "/other/c.svg"] {
+    for path in ["/app/ada/a.svg", "/app/ada/log-1.svg", "/app/bob/b.svg", "/app/bob/logs/2.svg", "/other/c.svg"] {
         node.write(path, PICTURE.as_bytes());
     }
     let browser = Browser::at(&node.url("/"));
@@ -182,8 +182,8 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     browser.says("table", "private");
     assert_eq!(texts(&browser, "table .name"), json!(["app"]));
 
-    switch_to(&["read:app/ada/log-"]);
-    browser.says(".tiles", "log-1.svg");
+    switch_to(&["read:app/bob/logs/"]);
+    browser.says(".tiles", "2.svg");
     shows_picture(&browser, ".tiles img");
 
     switch_to(&["create"]);
