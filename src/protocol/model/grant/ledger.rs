@@ -16,6 +16,7 @@ use super::link::{CREATOR_BITS, LINK_BIT};
 use super::{Invalid, IssuedKey, KeyId};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
+use crate::model::item::first_eight;
 use crate::model::time::WallTime;
 
 /// The maximum number of unexpired keys that a node will issue.
@@ -141,7 +142,7 @@ impl Ledger {
     /// A number that is equal for equal ledgers; `None` for an empty ledger.
     pub fn fingerprint(&self) -> Option<u64> {
         let json = (*self != Self::default()).then(|| serde_json::to_vec(self).expect("the keys of both maps serialise as strings"))?;
-        blake3::hash(&json).as_bytes().first_chunk().copied().map(u64::from_be_bytes)
+        Some(first_eight(&blake3::hash(&json)))
     }
 
     /// Removes the keys for which `keep` returns false, without revoking them.

@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::{Invalid, KeyId};
 use crate::model::ids::{BlobId, NodeId};
+use crate::model::item::first_eight;
 use crate::model::signing::{SecretKey, Signature};
 use crate::model::time::WallTime;
 
@@ -96,8 +97,7 @@ impl LinkClaims {
 impl SignedLink {
     /// The id by which the link is revoked. Its [`CREATOR_BITS`] come from the creator, and the rest is a hash.
     pub fn id(&self) -> KeyId {
-        let hash = blake3::hash(&self.encode());
-        let hash = u64::from_be_bytes(std::array::from_fn(|n| hash.as_bytes()[n]));
+        let hash = first_eight(&blake3::hash(&self.encode()));
         KeyId(LINK_BIT | self.claims.creator.id().0 & CREATOR_BITS | hash & !CREATOR_BITS)
     }
 
