@@ -1,5 +1,5 @@
 //! Enforces access control between the nodes of a closed network: who may join, who is expelled, who may write a blob,
-//! and which tokens are valid. In an open network every node is a member and nothing is signed.
+//! and which keys and links are valid. In an open network every node is a member and nothing is signed.
 //!
 //! - Every node of a closed network belongs to an **owner**. The **founder** is the owner who created the network. A
 //!   node trusts the nodes of its own owner and those of the founder.

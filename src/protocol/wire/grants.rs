@@ -6,7 +6,7 @@ use super::{BodyError, Rules};
 use crate::model::grant::ledger::Ledger;
 use crate::model::horizon::Horizon;
 
-/// A request carries the sender's ledger. The answer carries the merged ledger, or an empty one if nothing was added.
+/// A request carries the sender's ledger. The answer carries the merged ledger, or an empty one if both are equal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grants {
     /// The ledger.

@@ -29,7 +29,8 @@ pub const MAX_REVOKED: usize = 4096;
 pub const MAX_REVOKED_TO_ISSUE: usize = 3000;
 /// With this many unexpired revocations of links, a node revokes no more links. So links cannot fill the list.
 pub const MAX_REVOKED_LINKS: usize = 1000;
-/// How many of these one key may revoke without the admin right. All such keys together may use half of them.
+/// The maximum number of one key's links that can be revoked without the admin right. That right is also required once
+/// half of [`MAX_REVOKED_LINKS`] is reached.
 pub const MAX_REVOKED_BY_CREATOR: usize = 100;
 /// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one message.
 pub const MAX_COUNTING: usize = 48;

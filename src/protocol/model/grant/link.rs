@@ -21,7 +21,7 @@ use crate::model::time::WallTime;
 
 /// The query parameter that carries the token.
 pub const PARAMETER: &str = "share";
-/// The bit that is set in the id of a link, and clear in the id of a key.
+/// The bit that is clear in the id of an issued key. It is set in the id of a link, an admin key or a root key.
 pub const LINK_BIT: u64 = 1 << 63;
 /// The bits that the ids of all links from one key share, so that the ledger can count the revocations of each key.
 pub const CREATOR_BITS: u64 = 0xffff << 47;
