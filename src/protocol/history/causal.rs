@@ -359,6 +359,8 @@ impl Causal {
         }
     }
 
+    /// Handles a message that has become durable.
+    ///
     /// A node acknowledges a message only when the message is on disk. An acknowledgement counts only for the epoch in
     /// which it was sent, so in a new epoch the node acknowledges its pending messages again.
     fn on_stored(&mut self, id: MessageId, out: &mut Vec<CausalEffect>) {

@@ -351,6 +351,8 @@ impl Ordered {
         self.record(slot, batch, out);
     }
 
+    /// Records the batch that was decided for the next slot.
+    ///
     /// A message has one position in the order. If a later batch repeats it, every node skips the duplicate
     /// ([`advance_if_next`]).
     fn record(&mut self, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {

@@ -40,10 +40,8 @@ impl Uniqueness {
         Self { born, doubts_until: None }
     }
 
-    /// The key replaced another one: this node keeps it, whatever others say.
-    ///
-    /// A key that was generated since the node last started cannot belong to another node. The node keeps it, whatever
-    /// peers claim.
+    /// Keeps the key whatever peers claim. A key that was generated since the node last started cannot belong to
+    /// another node.
     pub fn be_sure(&mut self) {
         self.doubts_until = Some(Instant::default());
     }
@@ -65,11 +63,11 @@ impl Uniqueness {
 
     /// The conflict that `claims` show against `me`, if any. Each claim must be valid.
     ///
-    /// Claims with an incarnation from before the node last started are not evidence, because the node may have
-    /// restarted at another address.
-    ///
     /// A claim (a gossiped membership entry) is evidence of a duplicate key if it shows this node with a higher
     /// incarnation than it has reached, or at another address with an incarnation from the current run.
+    ///
+    /// Claims with an incarnation from before the node last started are not evidence, because the node may have
+    /// restarted at another address.
     pub fn of_claims(&self, me: &Member, claims: &[Member], now: Instant) -> Option<Conflict> {
         let own = claims.iter().filter(|claim| claim.id == me.id && self.doubts(now));
         own.into_iter().find_map(|claim| {

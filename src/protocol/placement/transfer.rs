@@ -389,6 +389,8 @@ impl Transfers {
         }
     }
 
+    /// Whether another transfer from that account may start in that lane.
+    ///
     /// Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of payloads, so that
     /// many payloads can be fetched in one round trip. Each class of transfers ([`Lane`]) has its own limits, so long
     /// transfers do not delay short ones. If all holders of a payload are at their limit, the want waits for a transfer
