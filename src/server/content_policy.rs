@@ -1,7 +1,7 @@
 //! Chooses the Content Security Policy (CSP) for serving an uploaded file, to prevent cross-site scripting (XSS).
 //!
-//! If an uploaded script ran on the node's origin, it could steal the web UI's access key and call the API. Uploaded scripts
-//! may therefore run only when their bucket is served under its own host name.
+//! If an uploaded script ran on the node's origin, it could steal the web UI's access key and call the API. Uploaded
+//! scripts may therefore run only when their bucket is served under its own host name.
 
 use actix_web::http::header::HeaderValue;
 use gossip_cdn_schema::headers::essence;

@@ -180,7 +180,7 @@ impl Unfinished {
         self.buckets.extend((total > 0).then(|| (bucket.clone(), total)));
     }
 
-    /// Stops counting the present parts of an upload.
+    /// Stops counting the plan and the present parts of an upload.
     pub(crate) fn clear(&mut self, id: Uuid) {
         let numbers: Vec<u16> = self.costs(id).map(|(number, _)| number).collect();
         numbers.into_iter().for_each(|number| self.set(id, number, 0));

@@ -173,7 +173,7 @@ impl Multipart {
         })
     }
 
-    /// Stops counting the parts in the usage of the bucket, because the completed object counts instead.
+    /// Stops counting the upload in the usage of the bucket, because the completed object counts instead.
     pub fn mark_completed(&self) {
         self.store.shared.unfinished.lock().clear(self.id);
     }

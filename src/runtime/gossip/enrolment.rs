@@ -52,7 +52,8 @@ impl Attempts {
         is_allowed
     }
 
-    /// Whether the proof is right for the node's latest attempt. Each attempt allows one proof.
+    /// Whether the proof is right for the node's latest attempt; `None` if no attempt is waiting for a proof. Each
+    /// attempt allows one proof.
     fn finish(&self, joiner: NodeId, proof: Option<[u8; 32]>) -> Option<bool> {
         let mut attempts = self.0.lock();
         let index = attempts.iter().rposition(|attempt| attempt.joiner == joiner)?;
@@ -111,7 +112,7 @@ async fn receive<T: DeserializeOwned>(request: &HttpRequest, body: Payload, cont
 
 /// The addresses of the live members that have the key of this node's owner.
 fn key_holders(credentials: &NodeCredentials, members: &[Member]) -> Vec<String> {
-    // Only these nodes have an admission that is valid for no number of uses.
+    // Only a node with the owner key has an admission whose `uses` is 0.
     let has_key = |member: &&Member| member.proof.as_ref().is_some_and(|proof| proof.admission.terms.uses == 0);
     let own = members.iter().filter(|member| member.state.is_live() && member.owner() == credentials.admission.owner());
     own.filter(has_key).take(MAX_ENTRANCES).map(|member| member.address.clone()).collect()

@@ -8,8 +8,8 @@
 //!    closed after their TLS hello.
 //! 2. An address from which a member of the network has called is exempt. Otherwise an attacker behind the same NAT or
 //!    proxy could use up the limit and lock the member out.
-//! 3. So are loopback addresses, and addresses from which the admin key was used. The command line makes a handshake
-//!    for each command, and a script may run many.
+//! 3. Loopback addresses are exempt too, as are addresses from which the admin key was used. The command line makes a
+//!    handshake for each command, and a script may run many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,7 +1,7 @@
 //! Tracks the state of each connection, to close those that are idle for too long or exceed the limit.
 //!
-//! A connection is *admitted* while its request holds a permit from a [`Pool`](crate::pool::Pool). At all other times it
-//! is *waiting*: it is new, in its TLS handshake, sending a request's headers, being authenticated, or idle between
+//! A connection is *admitted* while its request holds a permit from a [`Pool`](crate::pool::Pool). At all other times
+//! it is *waiting*: it is new, in its TLS handshake, sending a request's headers, being authenticated, or idle between
 //! requests.
 //!
 //! 1. A new connection is always accepted, because only its first request shows whether its client has a key.
