@@ -39,7 +39,8 @@ pub fn on_connect(connection: &Stream, data: &mut Extensions) {
     if connection.tls().is_some() {
         data.insert(Encrypted);
     }
-    if matches!((connection.tcp().local_addr(), connection.tcp().peer_addr()), (Ok(ours), Ok(theirs)) if ours.ip() == theirs.ip() || theirs.ip().is_loopback())
+    if let (Ok(ours), Ok(theirs)) = (connection.tcp().local_addr(), connection.tcp().peer_addr())
+        && (ours.ip() == theirs.ip() || theirs.ip().is_loopback())
     {
         data.insert(FromHere);
     }

@@ -231,6 +231,7 @@ mod tests {
     use super::*;
 
     const KEY: [u8; 32] = [7; 32];
+    const SMALL: usize = 16 * BLOCK;
 
     impl Journal {
         /// The bodies of the records that the tables lack, with their sequences.
@@ -240,7 +241,6 @@ mod tests {
             Ok((self.first..self.sequence).zip(self.chain(&bytes, self.first).into_iter().map(|(_, body)| body)).collect())
         }
     }
-    const SMALL: usize = 16 * BLOCK;
 
     fn open(path: &Path, sequence: u64) -> (Journal, Vec<Vec<u8>>) {
         Journal::open(path, KEY, sequence, SMALL, Faults::default()).unwrap()

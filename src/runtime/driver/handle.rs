@@ -69,8 +69,8 @@ pub fn channel(store: Store) -> (Handle, Inbox) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING);
     let (telling, delivered) = watch::channel(0);
     let (count_persists, history_persists) = watch::channel(HistoryPersists::default());
-    let changes = Changes { feed: Feed::default(), exchanged: Exchanged::default(), me: store.identity().id };
-    let (Changes { feed, exchanged, .. }, alone) = (changes.clone(), Arc::default());
+    let (feed, exchanged, alone) = (Feed::default(), Exchanged::default(), Arc::default());
+    let changes = Changes { feed: feed.clone(), exchanged: exchanged.clone(), me: store.identity().id };
     let outlets = Outlets { delivered: telling, history_persists: count_persists, alone: Arc::clone(&alone) };
     let handle = Handle { store, messages: sender, delivered, history_persists, changes: feed, exchanged, alone };
     (handle, Inbox { messages: receiver, changes, outlets })
