@@ -24,7 +24,7 @@ use gossip_cdn_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 pub use self::pake::Password;
-use self::pake::Share;
+use self::pake::PublicShare;
 
 /// The name of the first route under `/gossip/`.
 pub(crate) const BEGIN: &str = "enrol";
@@ -36,7 +36,7 @@ pub(crate) const PROVE: &str = "enrol-proof";
 pub(crate) struct Challenge {
     /// The fingerprint of the member's TLS key.
     pub(crate) member: NodeId,
-    pub(crate) share: Share,
+    pub(crate) share: PublicShare,
     pub(crate) proof: [u8; 32],
 }
 

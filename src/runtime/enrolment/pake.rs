@@ -10,7 +10,7 @@ use curve25519_dalek::traits::IsIdentity as _;
 use gossip_cdn_protocol::NodeId;
 
 /// The public value that one side sends: a compressed group element.
-pub(crate) type Share = [u8; 32];
+pub(crate) type PublicShare = [u8; 32];
 
 /// The hash of a root key.
 #[derive(Clone)]
@@ -24,11 +24,11 @@ impl Password {
 }
 
 /// One side's state in one exchange.
-pub(crate) struct Exchange {
+pub(crate) struct KeyExchange {
     /// The fingerprint of the new node's TLS key.
     joiner: NodeId,
     scalar: Scalar,
-    pub(crate) share: Share,
+    pub(crate) share: PublicShare,
 }
 
 /// The values with which each side proves that it knows the password. They are compared in constant time.
@@ -37,7 +37,7 @@ pub(crate) struct Proofs {
     pub(crate) of_member: blake3::Hash,
 }
 
-impl Exchange {
+impl KeyExchange {
     /// Starts either side. `seed` comes from a secure random source.
     pub(crate) fn new(password: &Password, joiner: NodeId, seed: [u8; 32]) -> Self {
         let input = [&password.0[..], joiner.0.as_bytes()].concat();
@@ -47,16 +47,16 @@ impl Exchange {
     }
 
     /// Finishes the new node's side. Returns `None` if the member's share is invalid.
-    pub(crate) fn finish_as_joiner(self, member: NodeId, theirs: Share) -> Option<Proofs> {
+    pub(crate) fn finish_as_joiner(self, member: NodeId, theirs: PublicShare) -> Option<Proofs> {
         self.proofs(member, theirs, [self.share, theirs])
     }
 
     /// Finishes the member's side. Returns `None` if the new node's share is invalid.
-    pub(crate) fn finish_as_member(self, member: NodeId, theirs: Share) -> Option<Proofs> {
+    pub(crate) fn finish_as_member(self, member: NodeId, theirs: PublicShare) -> Option<Proofs> {
         self.proofs(member, theirs, [theirs, self.share])
     }
 
-    fn proofs(&self, member: NodeId, theirs: Share, [first, second]: [Share; 2]) -> Option<Proofs> {
+    fn proofs(&self, member: NodeId, theirs: PublicShare, [first, second]: [PublicShare; 2]) -> Option<Proofs> {
         // With the identity element as a share, the shared secret would not depend on the password.
         let secret = (CompressedRistretto(theirs).decompress().filter(|point| !point.is_identity())? * self.scalar).compress();
         let transcript = [&secret.as_bytes()[..], self.joiner.0.as_bytes(), &first, member.0.as_bytes(), &second].concat();
@@ -81,8 +81,8 @@ mod tests {
 
     /// Whether the proofs match, if the new node 1 has `root:secret` and calls node 2, and the member has this view.
     fn agree(password: &Password, joiner: NodeId, member: NodeId) -> [bool; 2] {
-        let ours = Exchange::new(&Password::new("root", "secret"), node(1), [1; 32]);
-        let theirs = Exchange::new(password, joiner, [2; 32]);
+        let ours = KeyExchange::new(&Password::new("root", "secret"), node(1), [1; 32]);
+        let theirs = KeyExchange::new(password, joiner, [2; 32]);
         let shares = (ours.share, theirs.share);
         let (ours, theirs) = (ours.finish_as_joiner(node(2), shares.1).unwrap(), theirs.finish_as_member(member, shares.0).unwrap());
         assert_ne!(ours.of_joiner, ours.of_member, "a proof cannot be sent back");
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn the_identity_element_and_an_invalid_encoding_are_refused() {
         for share in [[0; 32], [0xff; 32]] {
-            assert!(Exchange::new(&Password::new("root", "secret"), node(1), [1; 32]).finish_as_member(node(2), share).is_none());
+            assert!(KeyExchange::new(&Password::new("root", "secret"), node(1), [1; 32]).finish_as_member(node(2), share).is_none());
         }
     }
 }

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::{PeerContext, caller, errors, malformed, ours, read, with_head};
-use crate::enrolment::pake::{Exchange, Share};
+use crate::enrolment::pake::{KeyExchange, PublicShare};
 use crate::enrolment::{Challenge, Outcome};
 use crate::peers::own_key;
 
@@ -67,11 +67,11 @@ impl Attempts {
 
 /// Responds to a new node's share with a [`Challenge`].
 pub(super) async fn on_begin(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
-    let (joiner, theirs): (NodeId, Share) = receive(&request, body, &context).await?;
+    let (joiner, theirs): (NodeId, PublicShare) = receive(&request, body, &context).await?;
     let password = context.password.as_ref().ok_or_else(errors::no_root_key)?;
     let own = own_key(&context.store).public().ok_or_else(|| Problem::internal("the node's key is invalid"))?;
     let (member, from) = (NodeId::from_public_key(&own.0), request.peer_addr().map(|address| address.ip()));
-    let exchange = Exchange::new(password, joiner, clock::entropy().map_err(Problem::internal)?);
+    let exchange = KeyExchange::new(password, joiner, clock::entropy().map_err(Problem::internal)?);
     let share = exchange.share;
     let proofs = exchange.finish_as_member(member, theirs).ok_or_else(|| malformed(request.head(), &context, &"the share is invalid"))?;
     if !context.attempts.begin(joiner, from, proofs.of_joiner) {

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{client, json, post, send, url};
-use crate::enrolment::pake::Exchange;
+use crate::enrolment::pake::KeyExchange;
 use crate::enrolment::{BEGIN, Challenge, Outcome, PROVE, Password};
 
 /// The pause after the first failed attempt. It doubles after each further one.
@@ -95,7 +95,7 @@ impl Joiner<'_> {
     /// Runs the key exchange with one member. Also returns the fingerprint of the member's TLS key.
     async fn ask(&self, address: &str) -> Result<(NodeId, Outcome), AttemptError> {
         let seed = clock::entropy().map_err(|error| AttemptError::Fatal(error.into()))?;
-        let exchange = Exchange::new(self.password, self.head.sender, seed);
+        let exchange = KeyExchange::new(self.password, self.head.sender, seed);
         let Challenge { member, share, proof } = self.call(address, None, BEGIN, exchange.share).await?;
         let proofs = exchange.finish_as_joiner(member, share).filter(|proofs| proofs.of_member == proof);
         let proof = proofs.map(|proofs| *proofs.of_joiner.as_bytes());
