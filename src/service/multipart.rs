@@ -24,7 +24,7 @@ use gossip_cdn_protocol::{NodeId, Payload, WallTime};
 use gossip_cdn_server::clock;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use gossip_cdn_server::tasks::Tasks;
-use gossip_cdn_store::{ChargedKey, Multipart, PartWriter, Plan, Slot, Store};
+use gossip_cdn_store::{ChargedKey, Destination, Multipart, PartWriter, Plan, Store};
 use tokio::sync::{Mutex, OnceCell, OwnedMutexGuard};
 use uuid::Uuid;
 
@@ -112,7 +112,7 @@ impl MultipartUploads {
         })?;
         // If the bucket has no room for another object, the client should learn that before it sends the parts.
         drop(self.blobs.quotas.reserve(self.blobs.quotas.demand_of(&plan.object))?);
-        let (demand, files) = (Demand::new(&plan.object.bucket, Slot::Upload(upload), plan.cost()), self.store.multipart(upload));
+        let (demand, files) = (Demand::new(&plan.object.bucket, Destination::Upload(upload), plan.cost()), self.store.multipart(upload));
         let write = async move { files.begin(plan).await.map(|()| drop(permits.lock().insert(upload, permit))) };
         self.within_quotas(author, demand, write).await?;
         Ok(UploadId { upload, node: self.store.identity().id })

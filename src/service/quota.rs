@@ -18,7 +18,7 @@ use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_runtime::driver::Handle;
-use gossip_cdn_store::{BucketUsage, RECORD_OVERHEAD, Slot, Store, record_cost, version_cost};
+use gossip_cdn_store::{BucketUsage, Destination, RECORD_OVERHEAD, Store, record_cost, version_cost};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
@@ -44,7 +44,7 @@ pub struct Quotas {
 pub struct Demand {
     bucket: String,
     /// The place whose content the write replaces.
-    slot: Slot,
+    destination: Destination,
     bytes: u64,
     /// The multipart upload that the write completes. Its parts stop counting when the write succeeds.
     completes: Option<Uuid>,
@@ -77,8 +77,8 @@ impl Quotas {
 
     /// The demand of an object before any of its content has arrived.
     pub fn demand_of(&self, object: &Object) -> Demand {
-        let slot = Slot::Object(BlobId::of_key(self.owner, &object.bucket, &object.key));
-        Demand::new(&object.bucket, slot, record_cost("", Some(object)))
+        let destination = Destination::Object(BlobId::of_key(self.owner, &object.bucket, &object.key));
+        Demand::new(&object.bucket, destination, record_cost("", Some(object)))
     }
 
     /// Starts to count an upload, or refuses it if its announced length exceeds a quota. `demand` returns what the
@@ -121,7 +121,7 @@ impl Quotas {
         // The settings must stay writable in a full bucket. The core refuses a write into another owner's bucket.
         let is_counted = |object: &&Object| !object.key.is_empty() && blob.owner() == Some(self.owner);
         let Some(object) = payload.object.as_deref().filter(is_counted) else { return Ok(None) };
-        self.reserve(Demand { completes, ..Demand::new(&object.bucket, Slot::Object(blob), version_cost(payload)) })
+        self.reserve(Demand { completes, ..Demand::new(&object.bucket, Destination::Object(blob), version_cost(payload)) })
     }
 
     /// Reserves space, if the bucket has a quota. Hold the result until the write has succeeded or failed. Fails if
@@ -148,38 +148,39 @@ impl Quotas {
 
     /// The most that the bucket can hold after `demand`, however the running writes end. Fails if that is too much.
     ///
-    /// A running write counts only by how much it exceeds the present content of its slot. So it is not counted twice
-    /// once it is committed, and it counts in full if that content is deleted meanwhile.
+    /// A running write counts only by how much it exceeds the present content of its destination. So it is not
+    /// counted twice once it is committed, and it counts in full if that content is deleted meanwhile.
     fn usage_after(&self, reserved: &[Arc<Demand>], demand: &Demand, config: &BucketConfig) -> Result<BucketUsage, Error> {
         let mut running: Vec<&Demand> = demand.with_rivals(reserved).collect();
-        let replaced = running.iter().flat_map(|running| running.completes.map(Slot::Upload).into_iter().chain([running.slot]));
-        let slots: Vec<Slot> = replaced.collect();
-        let (mut usage, held) = self.store.occupancy(self.owner, &demand.bucket, &slots)?;
-        let held: BTreeMap<Slot, BucketUsage> = slots.into_iter().zip(held).collect();
-        let held_in = |slot: Slot| held.get(&slot).copied().unwrap_or_default();
-        let parts_of = |running: &Demand| running.completes.map_or(0, |upload| held_in(Slot::Upload(upload)).bytes);
-        let is_new_object = |slot: Slot| matches!(slot, Slot::Object(_)) && held_in(slot).objects == 0;
-        running.sort_unstable_by_key(|running| running.slot);
-        for writes in running.chunk_by(|one, other| one.slot == other.slot) {
-            let slot = writes[0].slot;
+        let replaced =
+            running.iter().flat_map(|running| running.completes.map(Destination::Upload).into_iter().chain([running.destination]));
+        let destinations: Vec<Destination> = replaced.collect();
+        let (mut usage, held) = self.store.occupancy(self.owner, &demand.bucket, &destinations)?;
+        let held: BTreeMap<Destination, BucketUsage> = destinations.into_iter().zip(held).collect();
+        let held_in = |destination: Destination| held.get(&destination).copied().unwrap_or_default();
+        let parts_of = |running: &Demand| running.completes.map_or(0, |upload| held_in(Destination::Upload(upload)).bytes);
+        let is_new_object = |destination: Destination| matches!(destination, Destination::Object(_)) && held_in(destination).objects == 0;
+        running.sort_unstable_by_key(|running| running.destination);
+        for writes in running.chunk_by(|one, other| one.destination == other.destination) {
+            let destination = writes[0].destination;
             let largest = writes.iter().map(|write| write.bytes.saturating_sub(parts_of(write))).max().unwrap_or(0);
             // The other writes may still fail, so the space that they would free is not available yet.
-            let after = if slot == demand.slot { largest } else { largest.max(held_in(slot).bytes) };
-            usage.bytes = usage.bytes.saturating_sub(held_in(slot).bytes).saturating_add(after);
-            usage.objects = usage.objects.saturating_add(is_new_object(slot).into());
+            let after = if destination == demand.destination { largest } else { largest.max(held_in(destination).bytes) };
+            usage.bytes = usage.bytes.saturating_sub(held_in(destination).bytes).saturating_add(after);
+            usage.objects = usage.objects.saturating_add(is_new_object(destination).into());
         }
-        exceeded(config, usage, is_new_object(demand.slot)).map_or(Ok(usage), |limit| Err(limit.into()))
+        exceeded(config, usage, is_new_object(demand.destination)).map_or(Ok(usage), |limit| Err(limit.into()))
     }
 }
 
 impl Demand {
     /// The demand of a part of a multipart upload that has `size` bytes.
     pub fn of_part(bucket: &str, upload: Uuid, number: u16, size: u64) -> Self {
-        Self::new(bucket, Slot::Part(upload, number), size.saturating_add(RECORD_OVERHEAD))
+        Self::new(bucket, Destination::Part(upload, number), size.saturating_add(RECORD_OVERHEAD))
     }
 
-    pub(crate) fn new(bucket: &str, slot: Slot, bytes: u64) -> Self {
-        Self { bucket: bucket.to_owned(), slot, bytes, completes: None }
+    pub(crate) fn new(bucket: &str, destination: Destination, bytes: u64) -> Self {
+        Self { bucket: bucket.to_owned(), destination, bytes, completes: None }
     }
 
     pub(crate) fn bytes(&self) -> u64 {

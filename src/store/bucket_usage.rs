@@ -34,7 +34,7 @@ pub struct BucketUsage {
 
 /// A place in a bucket whose content a write replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Slot {
+pub enum Destination {
     /// An object with all its versions.
     Object(BlobId),
     /// A multipart upload with all its parts.
@@ -74,23 +74,28 @@ impl Store {
         self.shared.unfinished.lock().of_bucket(bucket)
     }
 
-    /// The usage of a bucket including its unfinished uploads, and the usage of each slot, all as of the same moment.
-    pub fn occupancy(&self, owner: OwnerId, bucket: &str, slots: &[Slot]) -> Result<(BucketUsage, Vec<BucketUsage>), StoreError> {
+    /// The usage of a bucket including its unfinished uploads, and of each destination, all as of the same moment.
+    pub fn occupancy(
+        &self,
+        owner: OwnerId,
+        bucket: &str,
+        destinations: &[Destination],
+    ) -> Result<(BucketUsage, Vec<BucketUsage>), StoreError> {
         let unfinished = self.shared.unfinished.lock();
         reading(|| {
             let view = self.shared.view()?;
             let mut total = BucketUsage::from(stored(&view, &index_key(owner, bucket, ""))?);
             total.bytes = total.bytes.saturating_add(unfinished.of_bucket(bucket));
-            let of_slot = |slot: &Slot| -> Result<BucketUsage, Error> {
-                Ok(match *slot {
-                    Slot::Object(blob) => BucketUsage::of(&view.record(self.key(blob))?.unwrap_or_default()),
-                    Slot::Upload(id) => BucketUsage { objects: 0, bytes: unfinished.costs(id).map(|(_, cost)| cost).sum() },
-                    Slot::Part(id, number) => {
+            let of_destination = |destination: &Destination| -> Result<BucketUsage, Error> {
+                Ok(match *destination {
+                    Destination::Object(blob) => BucketUsage::of(&view.record(self.key(blob))?.unwrap_or_default()),
+                    Destination::Upload(id) => BucketUsage { objects: 0, bytes: unfinished.costs(id).map(|(_, cost)| cost).sum() },
+                    Destination::Part(id, number) => {
                         BucketUsage { objects: 0, bytes: unfinished.costs(id).find(|(at, _)| *at == number).map_or(0, |(_, cost)| cost) }
                     }
                 })
             };
-            Ok((total, slots.iter().map(of_slot).collect::<Result<_, _>>()?))
+            Ok((total, destinations.iter().map(of_destination).collect::<Result<_, _>>()?))
         })
     }
 }

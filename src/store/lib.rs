@@ -67,7 +67,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bucket_usage::Unfinished;
-pub use bucket_usage::{BucketUsage, RECORD_OVERHEAD, Slot, record_cost, version_cost};
+pub use bucket_usage::{BucketUsage, Destination, RECORD_OVERHEAD, record_cost, version_cost};
 use bytes::Bytes;
 use database::Database;
 pub use database::health::Degraded;
