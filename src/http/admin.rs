@@ -1,4 +1,4 @@
-//! HTTP routes for operators: monitoring, membership, access tokens, replica placement and integrity checks.
+//! HTTP routes for operators: monitoring, membership, access keys, replica placement and integrity checks.
 
 pub(crate) mod access_keys;
 pub(crate) mod admin_key;

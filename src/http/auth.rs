@@ -90,7 +90,8 @@ pub(crate) fn allow(request: &HttpRequest, exposure: Exposure) {
     *strictest = exposure.max(*strictest);
 }
 
-/// Removes from a response whatever the client, a shared cache or another origin must not get.
+/// Removes from a response whatever the client, a shared cache or another origin must not get. Adds the HTTP Basic
+/// challenge to a 401 response, except for browsers.
 pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
     let (status, exposure) = (response.status(), request.extensions().get::<Exposure>().copied());
     match exposure {

@@ -115,7 +115,7 @@ pub(crate) async fn make_bucket(
 
 /// Changes the settings of a bucket, such as its quota and which objects are public.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
-    responses((status = 200, description = "The setting was saved", body = BucketResponse),
+    responses((status = 200, description = "The settings were saved", body = BucketResponse),
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
 #[patch("/-/buckets/{bucket}")]
 pub(crate) async fn change_bucket(

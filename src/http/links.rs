@@ -19,7 +19,7 @@ pub(crate) fn origin_of(request: &HttpRequest, settings: &Settings) -> String {
 fn as_seen(request: &HttpRequest, own: &str) -> String {
     let says = request.uri().authority().is_some() || request.headers().contains_key(header::HOST);
     let seen = request.connection_info();
-    // The command line sends an admin key in the TLS of nodes, which browsers do not speak.
+    // The command line sends the admin key over node-to-node TLS, which browsers cannot use.
     let is_https = request.conn_data::<Encrypted>().is_some() && gossip::caller_of(request).is_none();
     let scheme = if is_https { "https" } else { seen.scheme() };
     let origin = says.then(|| format!("{scheme}://{}", seen.host()));

@@ -24,11 +24,11 @@ pub struct StatusResponse {
     pub version: &'static str,
     /// The node's incarnation number. It increases when the node restarts or refutes a report that it has failed.
     pub incarnation: u64,
-    /// Whether the client that sent this request is allowed to write.
+    /// Whether the client that sent this request is allowed to upload blobs outside buckets.
     pub may_write: bool,
-    /// The number of requests whose token was sent over a network without encryption.
+    /// The number of requests whose access key was sent over a network without encryption.
     pub plain_keys: u64,
-    /// The number of signature checks that this node has performed for tokens and shared links.
+    /// The number of signature checks that this node has performed for shared links.
     pub signatures_verified: u64,
     /// Seconds since the node started.
     pub uptime: u64,

@@ -1,6 +1,6 @@
 //! Tells the command line on the node's machine where to find the admin key.
 //!
-//! The route answers only in the TLS of nodes, which an HTTP proxy on this machine cannot pass on for its clients.
+//! The route answers only over node-to-node TLS, which an HTTP proxy on this machine cannot forward for its clients.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -14,7 +14,7 @@ use crate::errors::HttpError;
 
 /// Returns the path of the file that holds the admin key. The key itself is never returned.
 #[utoipa::path(tag = "access", responses((status = 200, description = "The path of the file", body = AdminKeyResponse),
-    (status = 404, description = "The node is open, or the client is on another machine or does not use the TLS of nodes", content_type = "application/problem+json")))]
+    (status = 404, description = "The node is open, or the client is on another machine or does not use node-to-node TLS", content_type = "application/problem+json")))]
 #[get("/-/admin-key")]
 pub(crate) async fn locate(_may: Anybody, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let is_direct = Transport::of(&request).looks_local && gossip::caller_of(&request).is_some();

@@ -9,7 +9,7 @@ use gossip_cdn_server::pool::Permit;
 use gossip_cdn_server::request::client_of;
 use gossip_cdn_service::{Error, Service};
 
-/// A source that gives an event only while the reader's key holds.
+/// A source that yields events only while the client's key is valid.
 pub(crate) struct Watched<S> {
     source: S,
     key: Option<KeyId>,

@@ -5,7 +5,7 @@
 //! version (`?version=`) of a blob outside a bucket never changes, so it is `immutable` and fresh for a year.
 //!
 //! An object in a bucket is served with the `Cache-Control` and `Expires` headers of its upload, if it had any.
-//! Finally, `auth/exposure.rs` restricts the caching of responses that are not public.
+//! Finally, [`crate::auth::finish`] restricts the caching of responses that are not public.
 
 use std::fmt::{Display, Write as _};
 use std::time::{Duration, SystemTime};

@@ -22,6 +22,7 @@ use crate::links::origin_of;
         (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/holders")]
 pub(crate) async fn holders(_may: MayRead, May(blob): MayRead<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    // The response names members, so the client also needs the read right on the node, which no shared link gives.
     let blob = live(&service, blob).await?;
     let found = service.driver.holders(blob).await?.ok_or(Error::UnknownBlob)?;
     let copies = service.replication_factor().await?;
@@ -38,7 +39,7 @@ pub(crate) async fn holders(_may: MayRead, May(blob): MayRead<BlobId>, service: 
 
 /// Returns the blob's URL as a QR code.
 ///
-/// If the request has the query parameters of a shared link, the QR code contains that shared link.
+/// If the request was authorized by a shared link instead of a key, the QR code contains that shared link.
 #[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
     responses((status = 200, description = "The link as a QR code", body = String, content_type = "image/svg+xml"),
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
