@@ -14,8 +14,10 @@ use actix_web::http::header;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::VersionId;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::keys::{base_name, is_folder};
 use gossip_cdn_server::content_policy::ContentPolicy;
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::KeyQuery;
 use serde::Deserialize;
@@ -26,8 +28,6 @@ use crate::auth;
 use crate::auth::may::Target as _;
 use crate::blobs::download::{self, DownloadQuery, is_set};
 use crate::buckets::keys::KeyPath;
-use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_service::auth::Resource;
 
 /// The query of a folder.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

@@ -8,19 +8,19 @@ use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
 use gossip_cdn_protocol::{NodeId, StoreError};
+use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::status::{
     Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, Misbehaved, StatusResponse, TransactionResponse,
 };
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_store::{Store, TrafficCounts};
 
 use crate::State;
 use crate::auth;
 use crate::auth::may::{MayCreate, MayRead};
 use crate::errors::HttpError;
-use gossip_cdn_runtime::gossip;
-use gossip_cdn_service::auth::Exposure;
 
 fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
     let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();

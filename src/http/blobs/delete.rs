@@ -35,7 +35,6 @@ pub(crate) async fn delete(May(blob): MayDelete<BlobId>, request: HttpRequest, s
 pub(crate) async fn delete_named(
     May(blob): MayDelete<BlobId>,
     request: HttpRequest,
-
     path: Path<(String, String)>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {

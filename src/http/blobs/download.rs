@@ -72,7 +72,6 @@ pub(crate) struct DownloadQuery {
 pub(crate) async fn download(
     May(blob): MayRead<BlobId>,
     request: HttpRequest,
-
     query: Query<DownloadQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -87,7 +86,6 @@ pub(crate) async fn download(
 pub(crate) async fn download_named(
     May(blob): MayRead<BlobId>,
     request: HttpRequest,
-
     path: Path<(String, String)>,
     query: Query<DownloadQuery>,
     service: Data<Service>,

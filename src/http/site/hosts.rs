@@ -6,6 +6,7 @@
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
@@ -16,7 +17,6 @@ use crate::blobs::download;
 use crate::buckets::keys::KeyPath;
 use crate::errors::HttpError;
 use crate::{auth, page};
-use gossip_cdn_protocol::model::grant::scope::Right;
 
 /// A request to the name of a bucket.
 pub struct Site<'request> {

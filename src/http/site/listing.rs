@@ -2,17 +2,17 @@
 //! which the bucket is served.
 
 use actix_web::{HttpRequest, HttpResponse};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_server::page::{Page, Size, Text};
+use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
 use crate::auth;
 use crate::buckets::keys::KeyPath;
 use crate::page::ASSETS;
-use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_service::auth::Resource;
 
 /// Most entries of one page.
 const LIMIT: usize = 1000;
