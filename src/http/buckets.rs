@@ -17,13 +17,12 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{BucketUsage, KeyQuery, ListedObject};
 use serde::Deserialize;
 
+use crate::NO_STORE;
 use crate::auth;
 use crate::auth::may::{AnyKey, May, MayAdmin, MayCreate, MayDelete, MayRead, PartOfBucket, WholeBucket};
 use crate::blobs::list::page_limit;
 use crate::errors::HttpError;
 use crate::links::origin_of;
-
-const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 
 /// Which names to list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

@@ -83,6 +83,9 @@ impl State {
     }
 }
 
+/// The header of a response that no cache may store.
+const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
+
 /// Shown to a client that asks for a path or a method that does not exist.
 const HINT: &str = "To upload, use PUT /NAME, PUT /BUCKET/KEY or POST /blobs. See /openapi.json for all paths.";
 

@@ -30,6 +30,7 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{History, record_cost};
 use serde::Deserialize;
 
+use crate::NO_STORE;
 use crate::auth;
 use crate::auth::may::{MayAdmin, MayCreate, MayRead};
 use crate::blobs::list::page_limit;
@@ -228,7 +229,7 @@ pub(crate) async fn list(_may: MayRead, wish: Query<HistoryParams>, service: Dat
         Some(_) => return Err(Error::Invalid("bad-query", "`status` must be `pending` or `delivered`.".to_owned()).into()),
     };
     let page = HistoryPage { messages, next, synchronised: told.history.synchronised };
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(page))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(page))
 }
 
 type PageOf = (Vec<MessageResponse>, Option<String>);
@@ -271,7 +272,7 @@ pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>)
     let (message, place) = found
         .filter(|(message, _)| !message.is_internal())
         .ok_or_else(|| Error::NotFound("unknown-message", format!("This node does not know any message with the id {id}.")))?;
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(describe(message, place, me)))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(describe(message, place, me)))
 }
 
 /// Switches this node to another message history (message log) that it has discovered in the network.

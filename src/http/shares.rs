@@ -15,6 +15,7 @@ use gossip_cdn_service::auth::{Denial, Exposure, Principal, Resource, Shared};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::NO_STORE;
 use crate::auth::audit;
 use crate::auth::may::AnyKey;
 use crate::errors::HttpError;
@@ -59,7 +60,7 @@ pub(crate) async fn share(
     }
     let path = path_to(&service, &shared).await?;
     let token = service.create_link(&principal, &shared, query.seconds.unwrap_or(WEEK))?;
-    Ok(HttpResponse::Created().insert_header(("Cache-Control", "no-store")).json(ShareResponse {
+    Ok(HttpResponse::Created().insert_header(NO_STORE).json(ShareResponse {
         url: format!("{}{path}?{PARAMETER}={token}", origin_of(&request, &service.settings)),
         node: service.settings.address.clone(),
         until: rfc3339(token.claims.until),

@@ -10,11 +10,10 @@ use gossip_cdn_server::request::note;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 
+use crate::NO_STORE;
 use crate::auth::may::{AnyKey, MayAdmin};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-
-const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 
 /// Issues an access key that is valid on every node of this node's owner.
 #[utoipa::path(tag = "access", request_body = AccessKeyRequest, responses(

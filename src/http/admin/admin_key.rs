@@ -9,6 +9,7 @@ use gossip_cdn_schema::access::AdminKeyResponse;
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::{Error, Service};
 
+use crate::NO_STORE;
 use crate::auth::may::Anybody;
 use crate::errors::HttpError;
 
@@ -19,5 +20,5 @@ use crate::errors::HttpError;
 pub(crate) async fn locate(_may: Anybody, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let is_direct = Transport::of(&request).looks_local && gossip::caller_of(&request).is_some();
     let key = service.settings.admin_key.as_ref().filter(|_| is_direct).ok_or(Error::UnknownPath)?;
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(AdminKeyResponse { file: key.file.display().to_string() }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AdminKeyResponse { file: key.file.display().to_string() }))
 }

@@ -17,6 +17,7 @@ use gossip_cdn_server::clock;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, Membership, OwnerKeyExport};
 use crate::errors::{
     HttpError, {self},
@@ -89,7 +90,7 @@ pub(crate) async fn invite(
         }
     };
     let shown = InvitationResponse { invitation: invitation.to_string(), nodes, until: rfc3339(until) };
-    Ok(HttpResponse::Created().insert_header(("Cache-Control", "no-store")).json(shown))
+    Ok(HttpResponse::Created().insert_header(NO_STORE).json(shown))
 }
 
 /// Permanently expels a node from this closed network.
@@ -142,7 +143,7 @@ pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, 
 pub(crate) async fn back_up(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     // Guests are entrances here, because theirs may be the only nodes that are left when the backup is needed.
     let key = owner_key(&service)?.backup(entrances(members(&service).await?.iter())).to_string();
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(KeyBackup { key }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(KeyBackup { key }))
 }
 
 async fn put_out(service: &Service, key: &OwnerKey, member: &Member, scope: Scope) -> Result<Member, Error> {

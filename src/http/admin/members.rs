@@ -13,6 +13,7 @@ use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::{Error, Service};
 
+use crate::NO_STORE;
 use crate::admin::network::before;
 use crate::auth::may::{MayAdmin, MayRead, Membership};
 use crate::body::JsonBody;
@@ -29,7 +30,7 @@ pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<Htt
     let overbooked = admission::overbooked(members.iter().map(|view| &view.member));
     let members =
         members.iter().map(|view| MemberResponse { overbooked: overbooked.contains(&view.member.id), ..shown(view, now) }).collect();
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(Members { members }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(Members { members }))
 }
 
 /// Connects this node to another node, given its address.

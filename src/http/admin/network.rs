@@ -11,9 +11,9 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Service;
 use tokio::time::Instant;
 
-use crate::State;
 use crate::auth::may::MayRead;
 use crate::errors::HttpError;
+use crate::{NO_STORE, State};
 
 /// Lists the members and the status that each one last reported.
 ///
@@ -30,7 +30,7 @@ pub(crate) async fn network(_may: MayRead, service: Data<Service>, state: Data<S
     let nodes = members.iter().map(|member| shown(member, said.get(&member.member.id), now)).collect();
     let exchanges = service.driver.exchanged().into_iter().map(|(from, to, at)| Exchange::new(from, to, before(now, at.elapsed())));
     let map = Map { nodes, exchanges: exchanges.collect() };
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(map))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(map))
 }
 
 fn own(service: &Service, status: &Status) -> Report {

@@ -8,6 +8,7 @@ use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::NO_STORE;
 use crate::auth::may::{MayAdmin, MayRead};
 use crate::errors::HttpError;
 
@@ -53,5 +54,5 @@ pub(crate) async fn change_placement(
 }
 
 async fn answer(service: &Service) -> Result<HttpResponse, Error> {
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(service.placement().await?))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.placement().await?))
 }

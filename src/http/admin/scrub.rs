@@ -7,9 +7,9 @@ use gossip_cdn_schema::status::ScrubResponse;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_store::ScrubState;
 
-use crate::State;
 use crate::auth::may::MayAdmin;
 use crate::errors::HttpError;
+use crate::{NO_STORE, State};
 
 /// The progress of a scrub, for clients.
 pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
@@ -24,5 +24,5 @@ pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
 #[post("/scrub")]
 pub(crate) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {
     state.scrub.start();
-    Ok(HttpResponse::Accepted().insert_header(("Cache-Control", "no-store")).json(describe(state.scrub.state())))
+    Ok(HttpResponse::Accepted().insert_header(NO_STORE).json(describe(state.scrub.state())))
 }

@@ -17,10 +17,10 @@ use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_store::{Store, TrafficCounts};
 
-use crate::State;
 use crate::auth;
 use crate::auth::may::{MayCreate, MayRead};
 use crate::errors::HttpError;
+use crate::{NO_STORE, State};
 
 fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
     let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();
@@ -150,7 +150,7 @@ pub(crate) async fn status(
         misbehaviour,
         disk: service.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve }),
     };
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(answer))
 }
 
 /// The counters of payloads from other nodes: name in JSON and metrics, meaning, value.

@@ -10,6 +10,7 @@ use gossip_cdn_service::{Error, Service};
 use qrcode::QrCode;
 use qrcode::render::svg;
 
+use crate::NO_STORE;
 use crate::auth::link_query;
 use crate::auth::may::{May, MayRead};
 use crate::errors::HttpError;
@@ -34,7 +35,7 @@ pub(crate) async fn holders(_may: MayRead, May(blob): MayRead<BlobId>, service: 
         members: found.members,
         wanted: found.members.min(copies.unwrap_or(usize::MAX)),
     };
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-store")).json(answer))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(answer))
 }
 
 /// Returns the blob's URL as a QR code.

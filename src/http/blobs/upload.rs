@@ -39,7 +39,7 @@ use crate::errors::refuse_upload;
 use crate::links::origin_of;
 use crate::syntax::disposition::clean_name;
 use crate::syntax::{accept, conditional, digests};
-use crate::{body, page, shares};
+use crate::{NO_STORE, body, page, shares};
 
 /// The path of [`put_named`].
 pub(crate) const NAMED: &str = "/{file_name}";
@@ -358,7 +358,7 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
     } else {
         HttpResponse::Created()
     };
-    answer.insert_header((header::VARY, "Accept")).insert_header((header::CACHE_CONTROL, "no-store"));
+    answer.insert_header((header::VARY, "Accept")).insert_header(NO_STORE);
     if let [written] = written {
         let location = if written.blob.is_of_key() {
             link_of(&origin, written.blob, written.payload.as_ref())
