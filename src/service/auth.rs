@@ -41,7 +41,7 @@ pub use self::denial::Denial;
 pub use self::keys::KeyRequest;
 pub use self::principal::{Principal, Shared};
 pub use self::throttle::{FAILED_LOGINS, Throttle};
-use crate::buckets::BucketConfig;
+use crate::buckets::{Bucket, BucketConfig};
 use crate::{Error, Service};
 
 /// What a request acts on. A bucket without an owner belongs to this node's owner.
@@ -146,7 +146,7 @@ impl Service {
     }
 
     fn config_of(&self, owner: OwnerId, bucket: &str) -> Result<BucketConfig, Error> {
-        Ok(self.buckets.of(owner).bucket(bucket)?.map(|bucket| bucket.config).unwrap_or_default())
+        Ok(Bucket::read(&self.store, owner, bucket)?.map(|bucket| bucket.config).unwrap_or_default())
     }
 }
 
