@@ -310,7 +310,7 @@ impl Placement {
             self.handoff.unmark();
         }
         for key in keys.iter().filter(|_| self.copies.is_some()) {
-            for payload in cx.records.record(*key)?.versions().iter().filter_map(|version| version.content.payload()) {
+            for payload in cx.records.record(*key)?.payloads() {
                 self.repair_queue.note(payload.hash, cx.now.instant);
             }
         }

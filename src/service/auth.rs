@@ -32,7 +32,7 @@ mod throttle;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Payload, Record};
+use gossip_cdn_protocol::{BlobId, Record};
 pub use gossip_cdn_server::exposure::Exposure;
 
 pub use self::aliases::LinkAliases;
@@ -95,7 +95,8 @@ impl Service {
 
     fn authorize_blob(&self, principal: &Principal, right: Right, blob: BlobId) -> Result<Exposure, Error> {
         let Some(owner) = blob.owner().filter(|_| blob.is_of_key()) else {
-            let is_public = |record: Record| payloads(&record).map(|payload| payload.is_public).min() == Some(true);
+            // All concurrent versions must be public, because a client that may read a blob can ask for any of them.
+            let is_public = |record: Record| record.payloads().map(|payload| payload.is_public).min() == Some(true);
             return match principal.check(right, Resource::Blob(blob)) {
                 Err(_) if right == Right::Read && self.store.blob(blob)?.is_some_and(is_public) => Ok(Exposure::Public),
                 verdict => Ok(verdict?),
@@ -107,7 +108,7 @@ impl Service {
             return self.authorize(principal, Right::Admin, Resource::Node);
         }
         let record = self.store.blob(blob)?.unwrap_or_default();
-        let named = payloads(&record).find_map(|payload| payload.object.as_deref()).map(|object| match object.key.as_str() {
+        let named = record.payloads().find_map(|payload| payload.object.as_deref()).map(|object| match object.key.as_str() {
             "" if !is_foreign => self.authorize(principal, Right::Admin, Resource::Bucket(&object.bucket)),
             key => self.authorize(principal, right, Resource::Object(owner, &object.bucket, key)),
         });
@@ -148,9 +149,4 @@ impl Service {
     fn config_of(&self, owner: OwnerId, bucket: &str) -> Result<BucketConfig, Error> {
         Ok(Bucket::read(&self.store, owner, bucket)?.map(|bucket| bucket.config).unwrap_or_default())
     }
-}
-
-/// The payloads of all concurrent versions. A client that may read a blob can ask for any of them.
-fn payloads(record: &Record) -> impl Iterator<Item = &Payload> {
-    record.versions().iter().filter_map(|version| version.content.payload())
 }

@@ -58,7 +58,7 @@ pub fn version_cost(payload: &Payload) -> u64 {
 impl BucketUsage {
     /// The usage of one record.
     fn of(record: &Record) -> Self {
-        let costs = record.versions().iter().filter_map(|version| version.content.payload()).map(version_cost);
+        let costs = record.payloads().map(version_cost);
         Self { objects: record.winning_hash().is_some().into(), bytes: costs.fold(0, u64::saturating_add) }
     }
 }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::model::horizon::Horizon;
 use crate::model::ids::ContentHash;
 use crate::model::vector_clock::VectorClock;
-use crate::model::version::{Content, Malformed, Version, VersionId};
+use crate::model::version::{Content, Malformed, Payload, Version, VersionId};
 use crate::planted::{Bug, is_planted};
 
 /// Largest record, in bytes of JSON. A node neither accepts a larger one nor makes one by merging.
@@ -61,6 +61,11 @@ impl Record {
     /// The live versions, the winner first.
     pub fn versions(&self) -> &[Version] {
         &self.versions
+    }
+
+    /// The payloads of the live versions, in the same order. Tombstones have none.
+    pub fn payloads(&self) -> impl Iterator<Item = &Payload> {
+        self.versions.iter().filter_map(|version| version.content.payload())
     }
 
     /// The version that counts; `None` only if the blob was never written.

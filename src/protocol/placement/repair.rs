@@ -108,7 +108,7 @@ impl Placement {
         let any = within.into_iter().choose(cx.rng).or(beyond.first().copied());
         let Some(key) = trusted.or(any) else { return Ok(None) };
         let record = cx.records.record(key)?;
-        let named = record.versions().iter().filter_map(|version| version.content.payload()).filter(|payload| payload.hash == hash);
+        let named = record.payloads().filter(|payload| payload.hash == hash);
         Ok(named.choose(cx.rng).map(|payload| Missing { hash, size: payload.size, key }))
     }
 

@@ -15,7 +15,7 @@ use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::clock;
 use gossip_cdn_server::request::Sender;
 
-use super::{AuthState, Denial, Principal, Resource, Shared, payloads};
+use super::{AuthState, Denial, Principal, Resource, Shared};
 use crate::{Error, Service};
 
 impl Service {
@@ -72,7 +72,7 @@ impl Service {
     /// does not reveal whether the object exists.
     async fn verify_in_folder(&self, token: SignedLink, blob: BlobId) -> Result<Result<Shared, Invalid>, Error> {
         let record = self.store.blob(blob)?.filter(|_| !self.is_foreign_object(blob)).unwrap_or_default();
-        let Some(object) = payloads(&record).find_map(|payload| payload.object.as_deref()) else { return Ok(Err(Invalid::Unknown)) };
+        let Some(object) = record.payloads().find_map(|payload| payload.object.as_deref()) else { return Ok(Err(Invalid::Unknown)) };
         Ok(self.verify_link(token, Resource::Object(self.buckets.owner, &object.bucket, &object.key)).await?.or(Err(Invalid::Unknown)))
     }
 

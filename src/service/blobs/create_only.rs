@@ -49,7 +49,7 @@ impl Blobs {
             plain.object.iter_mut().for_each(|object| drop(object.system_metadata.remove(UPLOAD)));
             plain
         };
-        let mut held = record.versions().iter().filter_map(|version| version.content.payload());
+        let mut held = record.payloads();
         if held.all(|held| plain(held) == plain(new)) { Ok(Some(creation)) } else { Err(Denial::Exists.into()) }
     }
 }

@@ -77,7 +77,7 @@ pub(crate) fn update(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new
         let stamp = tables::stamp_bytes(winner.stamp, blob);
         let tally = |count: &mut u64| *count = if is_there { *count + 1 } else { count.saturating_sub(1) };
         if let Some(guest) = blob.owner().filter(|owner| *owner != OwnerId::FOUNDER) {
-            let bytes = record.versions().iter().filter_map(|version| version.content.payload()).map(|payload| payload.size).sum();
+            let bytes = record.payloads().map(|payload| payload.size).sum();
             let before = usage.published.remove(&guest).unwrap_or(0);
             let after = if is_there { before.saturating_add(bytes) } else { before.saturating_sub(bytes) };
             if after > 0 && usage.published.len() < MAX_GUESTS {

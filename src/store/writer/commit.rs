@@ -446,7 +446,7 @@ fn hash_of(version: &Version) -> Option<ContentHash> {
 
 /// The payloads that live versions name, with their sizes.
 fn named(record: &Record) -> BTreeMap<ContentHash, u64> {
-    record.versions().iter().filter_map(|version| version.content.payload()).map(|payload| (payload.hash, payload.size)).collect()
+    record.payloads().map(|payload| (payload.hash, payload.size)).collect()
 }
 
 #[cfg(test)]
