@@ -39,7 +39,12 @@ impl Clock {
 
 /// 32 bytes from the operating system's generator: a key or a seed.
 pub fn entropy() -> std::io::Result<[u8; 32]> {
-    let mut bytes = [0; 32];
+    random_bytes()
+}
+
+/// `N` bytes from the operating system's generator.
+pub fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
+    let mut bytes = [0; N];
     rand::rngs::SysRng.try_fill_bytes(&mut bytes).map_err(|fault| std::io::Error::other(format!("cannot get random bytes: {fault}")))?;
     Ok(bytes)
 }

@@ -103,8 +103,9 @@ impl MultipartUploads {
             Client::Links(key) => Some(ChargedKey { key, is_presigned: true }),
             Client::Everybody | Client::Address(_) | Client::Node(_) => None,
         };
-        let (plan, random) = (Plan { object, media_type, begun, charged_to }, clock::entropy().map_err(Error::internal)?);
-        let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &std::array::from_fn(|n| random[n])).into_uuid();
+        let plan = Plan { object, media_type, begun, charged_to };
+        let random: [u8; 10] = clock::random_bytes().map_err(Error::internal)?;
+        let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &random).into_uuid();
         let permits = Arc::clone(self.permits().await.map_err(upload_error)?);
         let permit = self.pool.take(client, 1).ok_or_else(|| {
             let limit = format!("This key has used up its share of the node's limit of {MAX_UPLOADS} unfinished multipart uploads.");

@@ -37,8 +37,7 @@ impl LinkAliases {
         let mut current = String::new();
         let mut alias_of = |id: &str, secret: &Secret| -> io::Result<KeyId> {
             let line = |alias: KeyId| format!("{alias} {}\n", blake3::hash(format!("{alias}:{id}:{}", secret.reveal()).as_bytes()));
-            let random = clock::entropy()?;
-            let fresh = KeyId(u64::from_be_bytes(std::array::from_fn(|n| random[n])) | LINK_BIT);
+            let fresh = KeyId(u64::from_be_bytes(clock::random_bytes()?) | LINK_BIT);
             let alias = aliases().find(|alias| stored.contains(&line(*alias))).unwrap_or(fresh);
             current += &line(alias);
             Ok(alias)

@@ -37,9 +37,9 @@ impl Service {
                 format!("The name of a key must have at most {MAX_NAME} bytes and no control characters."),
             ));
         }
-        let (id, secret) = (clock::entropy().map_err(Error::internal)?, clock::entropy().map_err(Error::internal)?);
+        let (id, secret) = (clock::random_bytes().map_err(Error::internal)?, clock::entropy().map_err(Error::internal)?);
         let key = IssuedKey {
-            id: KeyId(u64::from_be_bytes(std::array::from_fn(|n| id[n])) & !LINK_BIT),
+            id: KeyId(u64::from_be_bytes(id) & !LINK_BIT),
             secret: Secret::new(format!("{:.SECRET_LENGTH$}", ContentHash(secret).to_string())),
             name,
             scope,

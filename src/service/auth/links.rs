@@ -23,7 +23,7 @@ impl Service {
     /// shares, or has just uploaded it.
     pub fn create_link(&self, principal: &Principal, shared: &Shared, seconds: u64) -> Result<SignedLink, Error> {
         let creator = self.creator(principal)?;
-        let (identity, random) = (self.store.identity(), clock::entropy().map_err(Error::internal)?);
+        let (identity, random) = (self.store.identity(), clock::random_bytes().map_err(Error::internal)?);
         let claims = LinkClaims {
             target: self.target_of(shared),
             until: self.expiry(seconds)?.min(principal.issued_key().map_or(NEVER, |key| key.until)),
@@ -35,7 +35,7 @@ impl Service {
                     Some(prefix.len().try_into().ok().filter(|length| *length < u16::MAX).ok_or(Error::Object(ObjectError::Key))?)
                 }
             },
-            nonce: u32::from_be_bytes(std::array::from_fn(|n| random[n])),
+            nonce: u32::from_be_bytes(random),
         };
         Ok(claims.sign(&identity.secret.into()))
     }
