@@ -46,6 +46,7 @@ use std::time::{Duration, SystemTime};
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::pool::{Client, Permit};
@@ -60,7 +61,6 @@ use self::access::On;
 pub use self::bridge::serve;
 use self::errors::ApiError;
 pub use self::validation::is_s3;
-use gossip_cdn_protocol::model::grant::scope::Right;
 
 /// The region that the node names. Clients may sign for any.
 const REGION: &str = "gossip";

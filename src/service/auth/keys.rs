@@ -1,11 +1,10 @@
 //! Issues and revokes access keys. The caller has checked that the client has the admin right.
 
-use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::{IssuedKey, KeyId, MAX_NAME, NEVER, Secret, is_key_name};
-use gossip_cdn_protocol::{ContentHash, Node};
+use gossip_cdn_protocol::{ContentHash, WallTime};
 use gossip_cdn_server::clock;
 
 use crate::{Error, Service};
@@ -46,7 +45,7 @@ impl Service {
             until: seconds.map_or(Ok(NEVER), |seconds| self.expiry(seconds))?,
             bytes,
             issuer: self.store.identity().id,
-            expulsions: self.driver.look(|node, _| Node::expulsions(node)).await?,
+            expulsions: self.driver.look(|node, _| node.expulsions()).await?,
         };
         self.driver.change_ledger(LedgerChange::Issue(Box::new(key.clone()))).await??;
         Ok(key)

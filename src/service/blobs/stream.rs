@@ -135,11 +135,10 @@ async fn read_file(file: Arc<File>, offset: u64, length: usize) -> io::Result<By
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_store::{Options, Store};
-
     use std::io::Write as _;
 
     use futures_util::TryStreamExt as _;
+    use gossip_cdn_store::{Options, Store};
 
     use super::*;
 
