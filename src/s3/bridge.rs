@@ -33,7 +33,7 @@ use super::{Api, Call, caching, validation};
 
 /// Most bytes that `s3s` may hold until it has checked their signature. Clients sign frames of 64 KiB to 1 MiB.
 const MAX_BUFFERED: usize = 16 << 20;
-/// A request may hold so many bytes without reserving memory for them. The limit on uploads bounds their sum.
+/// A request may hold this many bytes without reserving memory for them. The limit on uploads bounds their sum.
 const UNRESERVED: usize = 2 << 20;
 
 static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {

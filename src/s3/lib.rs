@@ -162,7 +162,7 @@ impl Call {
         request::client_of(&self.request)
     }
 
-    /// Reserves so much memory until the end of the request, unless some has been reserved already.
+    /// Reserves `bytes` of memory until the end of the request, unless some has been reserved already.
     fn reserve(&self, bytes: usize) -> Result<(), Error> {
         if self.memory.get().is_none() {
             let permit = self.service.pools.admit_body(self.client(), bytes)?;

@@ -32,7 +32,7 @@ use crate::auth::{Denial, Principal, Resource};
 use crate::blobs::{Arrived, Blobs, Condition, Copies};
 use crate::{Error, Service};
 
-/// How often a change of the settings is tried while other writes of them get in between.
+/// How many times a change of the settings is tried if concurrent writes keep changing them first.
 const EDIT_TRIES: usize = 500;
 /// The pause between two tries. The other write needs about one fsync to become readable.
 const EDIT_PAUSE: Duration = Duration::from_millis(10);

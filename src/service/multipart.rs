@@ -108,7 +108,7 @@ impl MultipartUploads {
         let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &random).into_uuid();
         let permits = Arc::clone(self.permits().await.map_err(upload_error)?);
         let permit = self.pool.take(client, 1).ok_or_else(|| {
-            let limit = format!("This key has used up its share of the node's limit of {MAX_UPLOADS} unfinished multipart uploads.");
+            let limit = format!("This client has used up its share of the node's limit of {MAX_UPLOADS} unfinished multipart uploads.");
             Error::Busy(1, format!("{limit} Complete or abort some."))
         })?;
         // If the bucket has no room for another object, the client should learn that before it sends the parts.

@@ -65,7 +65,8 @@ impl BucketConfig {
         self.public.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Resolves concurrent changes, so that neither of them undoes a restriction that the other has made.
+    /// Resolves concurrent changes. An object is public or listable only if both say so. A quota applies if either sets
+    /// it, and if both do, the quota of `self` applies.
     fn restricted_by(self, other: Self) -> Self {
         let public = self.public.union(&other.public).filter(|prefix| self.is_public(prefix) && other.is_public(prefix)).cloned().collect();
         let (max_bytes, max_objects) = (self.max_bytes.or(other.max_bytes), self.max_objects.or(other.max_objects));
