@@ -35,7 +35,7 @@ pub(super) async fn advertised(config: &NodeConfig, listening: SocketAddr, store
     }
     let credentials = store.and_then(|store| store.identity().node_credentials);
     let is_locked = config.locks() || credentials.is_some();
-    let mut urls = if is_locked { config.named_bootstraps().to_vec() } else { config.bootstrap.clone() };
+    let mut urls = config.bootstraps_in_use(is_locked).to_vec();
     urls.extend(config.join.iter().flatten().flat_map(Join::addresses));
     urls.extend(credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address));
     let members = store.map(known_members).transpose()?.into_iter().flatten();

@@ -36,8 +36,7 @@ use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
 use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
 use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
-use gossip_cdn_service::auth::LinkAliases;
-use gossip_cdn_service::auth::{FAILED_LOGINS, RootKey};
+use gossip_cdn_service::auth::{FAILED_LOGINS, LinkAliases, RootKey};
 use gossip_cdn_store::{NewKey, Pace, Reserve};
 pub use join::Join;
 pub use lan::LanSetting;
@@ -273,6 +272,11 @@ impl NodeConfig {
     /// The bootstrap nodes that the operator has named, without the default one.
     pub fn named_bootstraps(&self) -> &[String] {
         if self.bootstrap_unsaid { &[] } else { &self.bootstrap }
+    }
+
+    /// The bootstrap nodes to contact. A locked node does not use the default one.
+    pub(crate) fn bootstraps_in_use(&self, is_locked: bool) -> &[String] {
+        if is_locked { self.named_bootstraps() } else { &self.bootstrap }
     }
 
     /// The root key, in the form with which nodes prove to each other that they have it.

@@ -264,7 +264,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
     let core = node::Config {
-        bootstraps: if config.bootstrap_unsaid && credentials.is_some() { vec![] } else { config.bootstrap.clone() },
+        bootstraps: config.bootstraps_in_use(credentials.is_some()).to_vec(),
         cluster: config.cluster.clone(),
         address: advertised.url.clone(),
         heartbeats: lan.is_some(),
