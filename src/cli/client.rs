@@ -153,7 +153,8 @@ impl Client {
         let request = match &self.channel {
             Channel::Any => self.http.request(method, format!("{}{path}", self.node)),
             Channel::Private(http) => http.request(method, format!("{}{path}", self.node)),
-            // The connector adds its own TLS, so awc must not. The headers make the node build links with the user's URL.
+            // The connector adds its own TLS, so awc must not. The headers make the node build links with the user's
+            // URL.
             Channel::Pinned(http) => {
                 let request = http.request(method, format!("http://{}{path}", self.node.host_and_port()));
                 let request = request.insert_header((header::HOST, self.node.authority()));

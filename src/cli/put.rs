@@ -126,7 +126,8 @@ struct Done {
     raw: Value,
 }
 
-/// The folder that uploads go to, whether they become public, the copies that they ask for, and the seconds to wait for them.
+/// The folder that uploads go to, whether they become public, the copies that they ask for, and the seconds to wait for
+/// them.
 struct UploadOrder {
     to: Option<KeyRef>,
     is_public: bool,
