@@ -59,7 +59,7 @@ enum BucketCommand {
     },
     /// Allow anyone to read a bucket, or the files under a prefix; prints the link
     Public {
-        /// Bucket name, optionally followed by a key prefix such as img/
+        /// Bucket name, optionally followed by a folder such as img/; a missing final / is added
         #[arg(value_name = "BUCKET[/PREFIX]")]
         target: KeyRef,
         /// Also allow anyone to list all public files of the bucket, and to download them as a zip archive
@@ -70,7 +70,7 @@ enum BucketCommand {
     },
     /// Make a bucket, or the files under a prefix, private again
     Private {
-        /// Bucket name, optionally followed by a key prefix such as img/
+        /// Bucket name, optionally followed by a folder such as img/; a missing final / is added
         #[arg(value_name = "BUCKET[/PREFIX]")]
         target: KeyRef,
         /// Only stop anyone from listing the bucket's public files; they stay readable

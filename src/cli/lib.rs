@@ -65,7 +65,7 @@ pub enum ClientCommand {
     /// Delete blobs from all nodes
     #[command(alias = "delete", after_help = "Example: gossip-cdn rm 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Rm(list::RmArgs),
-    /// List, create and remove buckets, and make them public
+    /// List, create and remove buckets, make them public or private, and set their quotas
     #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
     /// List the current versions of a blob and explain which one is served

@@ -82,8 +82,8 @@ pub struct NodeArgs {
     /// cause less traffic. Use the same value on all nodes [default: 7]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_VOTERS")]
     pub(super) voters: Option<usize>,
-    /// Host name that requests may use, besides IP addresses, localhost and the advertised name. With =BUCKET, the name
-    /// serves only that bucket, as a website. May be given several times
+    /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a locked node accepts
+    /// any name. With =BUCKET, the name serves only that bucket, as a website. May be given several times
     #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]
     pub(super) host: Vec<String>,
     /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
