@@ -101,19 +101,20 @@ impl Request {
 
     /// A random request for the object, or for something that tells about it.
     pub(crate) fn generate(random: &mut Random, authority: &str, victim: &Victim, is_signed: bool) -> Self {
-        let (method, host, target) = match random.below(20) {
+        let (host, target) = match random.below(20) {
             // A signed request goes to the S3 API, which has few of the other paths.
             0..=15 if is_signed && !random.one_in(3) => {
                 let (host, target) = random.pick(&[(authority, "/{bucket}/{key}"), ("{bucket}.localhost", "/{key}")]);
-                ("GET", host, target.to_owned())
+                (host, target.to_owned())
             }
-            0..=6 => ("GET", authority, format!("{}{}", random.pick(BUCKETS), random.pick(KEYS))),
-            7..=12 => ("GET", authority, format!("/blobs/{{guid}}{}", random.pick(GUID_ROUTES))),
-            13..=15 => ("GET", random.pick(&["{bucket}.localhost", "{site}"]), format!("/{}", random.pick(KEYS).trim_start_matches('/'))),
-            16..=18 => ("GET", authority, random.pick(DETOURS).to_owned()),
+            0..=6 => (authority, format!("{}{}", random.pick(BUCKETS), random.pick(KEYS))),
+            7..=12 => (authority, format!("/blobs/{{guid}}{}", random.pick(GUID_ROUTES))),
+            13..=15 => (random.pick(&["{bucket}.localhost", "{site}"]), format!("/{}", random.pick(KEYS).trim_start_matches('/'))),
+            16..=18 => (authority, random.pick(DETOURS).to_owned()),
             _ => return Self::indirect(random, authority, victim),
         };
-        let (method, target) = (if random.one_in(12) { random.pick(&["HEAD", "HEAD", "OPTIONS"]) } else { method }, fill(&target, victim));
+        let method = if random.one_in(12) { random.pick(&["HEAD", "HEAD", "OPTIONS"]) } else { "GET" };
+        let target = fill(&target, victim);
         let mut parts = target.split(['?', '&']).map(str::to_owned);
         let mut request = Self::new(method, &fill(host, victim), parts.next().unwrap());
         request.query.extend(parts);
