@@ -1,6 +1,6 @@
 //! A fuzzer for access control. It asks a node for a private object in many spellings of the path, host and query.
 //!
-//! 1. Each request is sent three times: without a key, with a key for another bucket, and with the right key.
+//! 1. Each request is sent without a key, and with a key for another bucket. A read is also sent with the right key.
 //! 2. The first two answers must contain no bytes, names or hashes of the object or of its neighbours. A name does not
 //!    count if the request contained it, because an error message may repeat it.
 //! 3. With the right key, at least a tenth of the requests must get the object. Otherwise the fuzzer would only show
@@ -42,7 +42,7 @@ pub struct Target {
 /// The counts of a run that found no leak.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// For each scheme: how many requests were sent with the right key, and how many of them got the object.
+    /// For each scheme: how many requests were generated, and how many of them got the object with the right key.
     reached: BTreeMap<Scheme, (u64, u64)>,
     /// How often each status was the answer to a request without the right key.
     statuses: BTreeMap<String, u64>,
@@ -87,7 +87,7 @@ pub fn run(target: &Target, seed: u64, requests: u64, threads: usize) -> Result<
 }
 
 impl Report {
-    /// Sends one request without a key, with the other key and with the right key.
+    /// Sends one request without a key, with the other key and, if it is a read, with the right key.
     fn probe(
         &mut self,
         connection: &mut Connection,

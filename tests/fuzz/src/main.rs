@@ -12,7 +12,7 @@ use gossip_cdn_fuzz::{Target, run, start_node};
 /// By default it starts the gossip-cdn binary from its own folder, so build that first.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// The number of different requests. Each is sent without a key, with a key for another bucket, and with the right key
+    /// The number of different requests. Each is sent up to three times: with no key, the other key and the right key
     #[arg(long, default_value_t = 100_000)]
     requests: u64,
     /// The seed from which the requests are generated
