@@ -67,8 +67,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
         say(kind, body).problem(403);
     }
     let address = json!({"address": founder.server.url}).to_string();
-    let bearer = format!("Bearer {}", late.admin_key());
-    let refused = late.post_with("/members", &[("content-type", "application/json"), ("authorization", &bearer)], address.as_bytes());
+    let refused = late.ask_with(&late.admin_key(), "POST", "/members", &[("content-type", "application/json")], Some(address.as_bytes()));
     assert!(refused.problem(409).contains("already been used"));
     assert_eq!((alive(&founder), alive(&member), alive(&late)), (2, 2, 1));
 }
