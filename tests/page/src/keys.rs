@@ -210,7 +210,7 @@ fn an_open_node_that_other_machines_can_reach_shows_a_warning() {
     let browser = Browser::at(&node.url("/"));
     browser.says("main", "No blobs yet");
     assert_eq!(texts(&browser, "#exposed, .account"), json!([]));
-    // Tests stay on loopback, so the status of an exposed node is simulated.
+    // This node listens on loopback, so the status of an exposed node is simulated.
     browser.js(
         "const real = fetch; window.fetch = async (path, options) => path === '/status' ? Response.json({ exposed: true }) : real(path, options); \
          document.dispatchEvent(new Event('visibilitychange'))",
