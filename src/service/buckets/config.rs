@@ -65,11 +65,11 @@ impl BucketConfig {
         self.public.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Resolves concurrent changes. An object is public or listable only if both say so. A quota applies if either sets
-    /// it, and if both do, the quota of `self` applies.
+    /// Resolves concurrent changes. An object is public or listable only if both say so. The lower quota applies.
     fn restricted_by(self, other: Self) -> Self {
         let public = self.public.union(&other.public).filter(|prefix| self.is_public(prefix) && other.is_public(prefix)).cloned().collect();
-        let (max_bytes, max_objects) = (self.max_bytes.or(other.max_bytes), self.max_objects.or(other.max_objects));
+        let lower = |one: Option<u64>, other: Option<u64>| one.into_iter().chain(other).min();
+        let (max_bytes, max_objects) = (lower(self.max_bytes, other.max_bytes), lower(self.max_objects, other.max_objects));
         Self { public, is_listable: self.is_listable && other.is_listable, max_bytes, max_objects, ..self }
     }
 
@@ -136,6 +136,7 @@ mod tests {
             assert_eq!(limited.clone().restricted_by(narrowed.clone()), expected);
             assert_eq!(narrowed.restricted_by(limited.clone()), expected);
         }
+        assert_eq!(BucketConfig { max_bytes: Some(100), ..limited.clone() }.restricted_by(limited.clone()), limited);
     }
 
     #[test]
