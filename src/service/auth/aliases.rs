@@ -11,7 +11,7 @@ use std::path::Path;
 
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
-use gossip_cdn_protocol::model::grant::{KeyId, NEVER, Secret};
+use gossip_cdn_protocol::model::grant::{KeyId, Secret};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_server::clock;
 
@@ -57,7 +57,7 @@ impl LinkAliases {
 /// Revokes the replaced aliases, and only then removes them from the file.
 async fn replace(file: &Path, content: &str, replaced: Vec<KeyId>, driver: &Handle) -> Result<(), Error> {
     for id in replaced {
-        driver.change_ledger(LedgerChange::RevokeLink { id, until: NEVER, is_admin: true }).await??;
+        driver.change_ledger(LedgerChange::RevokeAlias(id)).await??;
         tracing::warn!(
             "the root key or admin key of the last start is missing or has changed; the old key and its shared links no longer work"
         );

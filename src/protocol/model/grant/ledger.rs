@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::link::{CREATOR_BITS, LINK_BIT};
-use super::{Invalid, IssuedKey, KeyId};
+use super::{Invalid, IssuedKey, KeyId, NEVER};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::item::first_eight;
@@ -51,9 +51,11 @@ pub enum LedgerChange {
     Issue(Box<IssuedKey>),
     /// Revoke a key.
     RevokeKey(KeyId),
-    /// Revoke a shared link, or all links of a replaced admin key or root key.
+    /// Revoke the alias of a replaced admin key or root key, and so all its links. This is never refused.
+    RevokeAlias(KeyId),
+    /// Revoke a shared link.
     RevokeLink {
-        /// The id of the link or key.
+        /// The id of the link.
         id: KeyId,
         /// When the link expires.
         until: WallTime,
@@ -187,6 +189,9 @@ impl Ledger {
                 }
                 self.revoked.insert(id, until);
             }
+            LedgerChange::RevokeAlias(id) => {
+                self.revoked.insert(id, NEVER);
+            }
             LedgerChange::Charge(id, bytes) => return self.charge(id, me, bytes),
         }
         self.trim();
@@ -233,7 +238,7 @@ mod tests {
     use super::*;
     use crate::model::grant::scope::{KeyScope, MAX_PERMISSIONS, MAX_SCOPE};
     use crate::model::grant::tests::key;
-    use crate::model::grant::{MAX_NAME, NEVER, Secret};
+    use crate::model::grant::{MAX_NAME, Secret};
 
     const NOW: WallTime = WallTime(0);
 
@@ -297,6 +302,7 @@ mod tests {
         let link = |id: usize| LedgerChange::RevokeLink { id: KeyId(id as u64 | LINK_BIT), until: NEVER, is_admin: true };
         assert!((0..MAX_REVOKED_LINKS).all(|id| apply(link(id)).is_ok()));
         assert_eq!(apply(link(MAX_REVOKED_LINKS)), Err(LedgerError::TooManyLinks));
+        assert_eq!(apply(LedgerChange::RevokeAlias(KeyId(u64::MAX))), Ok(()));
         assert_eq!((apply(LedgerChange::Issue(Box::new(key(1, 9)))), apply(LedgerChange::RevokeKey(KeyId(1)))), (Ok(()), Ok(())));
     }
 
