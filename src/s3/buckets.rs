@@ -44,13 +44,13 @@ impl Call {
         self.service.buckets.configure(bucket, change).await
     }
 
-    fn grants(&self, bucket: &str) -> Result<Vec<dto::Grant>, ApiError> {
+    fn grants(&self, bucket: &str, key: &str) -> Result<Vec<dto::Grant>, ApiError> {
         let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
             grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
             permission: Some(dto::Permission::from_static(permission)),
         };
         let everybody = Some("http://acs.amazonaws.com/groups/global/AllUsers".to_owned());
-        let public = self.bucket(bucket)?.config.is_public("").then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
+        let public = self.bucket(bucket)?.config.is_public(key).then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
         Ok(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
     }
 }
@@ -116,7 +116,7 @@ pub(super) async fn get_object_lock_configuration(
 }
 
 pub(super) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -> Answer<dto::GetBucketAclOutput> {
-    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&input.bucket)?), owner: Some(call.owner()) }))
+    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&input.bucket, "")?), owner: Some(call.owner()) }))
 }
 
 pub(super) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
@@ -127,7 +127,11 @@ pub(super) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -
 pub(super) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
     let dto::GetObjectAclInput { bucket, key, version_id, .. } = input;
     find(call, &bucket, &key, version_id.as_deref())?;
-    Ok(S3Response::new(dto::GetObjectAclOutput { grants: Some(call.grants(&bucket)?), owner: Some(call.owner()), request_charged: None }))
+    Ok(S3Response::new(dto::GetObjectAclOutput {
+        grants: Some(call.grants(&bucket, &key)?),
+        owner: Some(call.owner()),
+        request_charged: None,
+    }))
 }
 
 /// Succeeds if the object is already as the client wants it.

@@ -137,6 +137,13 @@ class Access(WithBucket):
         self.refused("NoSuchUpload", s3.abort_multipart_upload, **upload)
         self.assertEqual(self.read(), b"kept")
 
+    def test_the_acl_of_an_object_under_a_public_prefix_says_that_it_is_public(self):
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?public=true&prefix=www/")
+        for key, permissions in [("www/a", ["READ", "FULL_CONTROL"]), ("a", ["FULL_CONTROL"])]:
+            self.a.s3.put_object(Bucket=self.bucket, Key=key)
+            grants = self.a.s3.get_object_acl(Bucket=self.bucket, Key=key)["Grants"]
+            self.assertEqual([grant["Permission"] for grant in grants], permissions)
+
     def test_only_multipart_operations_are_forwarded(self):
         self.a.s3.put_object(**self.at)
         self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
