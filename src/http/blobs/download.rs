@@ -34,6 +34,7 @@ use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use crate::auth::link_query;
 use crate::auth::may::{Anybody, May, MayRead};
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
 use crate::errors::{HttpError, other_name};
@@ -105,15 +106,16 @@ fn names_a_file(request: &GuardContext<'_>) -> bool {
     responses((status = 200, description = "A page with a link to the file", body = String, content_type = "text/html"),
         (status = 404, description = "The blob does not exist, or its link does not end in a file name", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/")]
-pub(crate) async fn index(May(blob): MayRead<BlobId>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn index(May(blob): MayRead<BlobId>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?;
     let name = record.as_ref().and_then(|record| record.winner()?.content.payload()?.file_name.as_deref());
     let name = name.ok_or(Error::UnknownBlob)?;
     let (link, folder) = (link("", blob, Some(name)), format!("/blobs/{blob}/"));
     let end = link.strip_prefix(&folder).ok_or(Error::UnknownBlob)?;
+    let query = link_query(&request).map(|query| format!("?{}", Text(&query))).unwrap_or_default();
     let page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>Index of {folder}</title></head><body>\n\
-         <h1>Index of {folder}</h1>\n<a href=\"{end}\">{}</a>\n</body></html>\n",
+         <h1>Index of {folder}</h1>\n<a href=\"{end}{query}\">{}</a>\n</body></html>\n",
         Text(name)
     );
     Ok(HttpResponse::Ok()

@@ -54,10 +54,12 @@ async fn answer(request: &HttpRequest, service: &Data<Service>, bucket: &str) ->
         return page::ASSETS.answer(request, name).map_err(HttpError);
     }
     let path = KeyPath::new(service.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
-    auth::admit(request, service, Some(path.clone()), None).await?;
-    auth::check(request, Right::Read, path.resource())?;
-    let answer = super::answer(request, service, &path, ContentPolicy::Site).await;
-    let mut answer = answer.map_err(download::shared).unwrap_or_else(HttpResponse::from_error);
+    let answer = async {
+        auth::admit(request, service, Some(path.clone()), None).await?;
+        auth::check(request, Right::Read, path.resource())?;
+        super::answer(request, service, &path, ContentPolicy::Site).await.map_err(download::shared)
+    };
+    let mut answer = answer.await.unwrap_or_else(HttpResponse::from_error);
     auth::finish(request, &mut answer);
     Ok(answer)
 }

@@ -39,6 +39,7 @@ fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
     assert_eq!(second.status()["signatures_verified"], 1, "once for each link");
 
     let token = token_of(&link);
+    assert!(second.get(&format!("{blob}/?share={token}")).text().contains(&format!("a.bin?share={token}")));
     let altered = (0..token.len()).step_by(4).map(|at| {
         let mut letters: Vec<char> = token.chars().collect();
         letters[at] = if letters[at] == 'A' { 'B' } else { 'A' };
