@@ -8,7 +8,7 @@ import { NetworkMap } from './map.js';
 import { announceChanges, compare, figures, inOrder, showMembers, withExchanges } from './members.js';
 import { notice, problem, why } from './notices.js';
 import { showPlacement } from './placement.js';
-import { may } from './rights.js';
+import { may, mayAddNodes } from './rights.js';
 import { general, network as texts } from './texts.js';
 
 export function networkView(place) {
@@ -23,7 +23,7 @@ export function networkView(place) {
   let said = new Map();
   place.append(h('h1', { tabIndex: -1 }, texts.title), h('p', { className: 'lead' }, texts.lead), numbers,
     h('section', { className: 'card' }, map.element), h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), copies);
-  if (may('admin')) place.append(introduction(() => refresh()));
+  if (mayAddNodes()) place.append(introduction(() => refresh()));
 
   async function forget(member) {
     const name = host(member.address);

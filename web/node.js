@@ -54,7 +54,7 @@ function go() {
 
 /** Shows the page for a key. `caller` is the answer of `/-/whoami`. */
 function enter(caller) {
-  setPermissions(caller.may);
+  setPermissions(caller.may, caller.kind);
   views = VIEWS.filter((view) => view.isAllowed());
   show(navigation, views.map((view) => view.link));
   if (isLocked) navigation.parentNode.append(account(caller, signOut));

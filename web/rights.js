@@ -6,9 +6,11 @@ import { isLocked } from './api.js';
 const INCLUDED_IN = { create: 'write', metrics: 'read' };
 
 let permissions = [];
+let isIssued = false;
 
-/** Sets the permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. */
-export function setPermissions(texts) {
+/** Sets the permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`, and the kind of the key. */
+export function setPermissions(texts, kind) {
+  isIssued = kind === 'issued';
   permissions = texts.map((text) => {
     const [, rights, bucket, prefix = ''] = text.match(/^([^:]*)(?::([^/]*)\/?(.*))?$/s);
     return { rights: rights.split(','), bucket, prefix };
@@ -20,6 +22,9 @@ export const places = (right) => permissions.filter(({ rights }) => [right, INCL
 
 /** Whether the key has a right on an object or a prefix. Without `bucket`: on the whole node. */
 export const may = (right, bucket, key = '') => places(right).some((place) => !place.bucket || (place.bucket === bucket && key.startsWith(place.prefix)));
+
+/** Whether the key may introduce nodes. An issued key never may. */
+export const mayAddNodes = () => may('admin') && !isIssued;
 
 /** Whether the plain link of a blob or folder needs a key. */
 export const isPrivate = (target) => isLocked && !target.public;

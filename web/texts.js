@@ -149,7 +149,7 @@ export const network = {
   self: 'this node', unsaid: '–', never: 'never seen', none: 'none recently',
   inStep: 'none', differs: 'records differ', said: 'reported',
   lacksRecords: (number) => plural(number, 'record', 'records'), lacksPayloads: (number) => plural(number, 'payload', 'payloads'), lacksMessages: (number) => plural(number, 'message', 'messages'),
-  alone: 'This node has no peers yet.', aloneHint: 'Start another node with --bootstrap and the address of a bootstrap node, or add a running node below.',
+  alone: 'This node has no peers yet.', aloneHint: 'Start another node with --join (if this node is locked) or --bootstrap (if it is open).',
   empty: 'No node has joined yet.', emptyHint: (address) => `gossip-cdn node --bootstrap ${address}`,
   introduce: 'Add a node', address: 'Node address', add: 'Add', added: (address) => `${address} is now a member`, notYet: (address) => `${address} is not responding yet; this node will keep trying`,
   forget: 'Forget', forgetTitle: (name) => `Forget ${name}?`, forgetText: 'The other nodes will stop contacting this member. It can still rejoin by contacting them.', forgotten: (name) => `${name} was removed from the member list`,
