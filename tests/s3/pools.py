@@ -68,7 +68,8 @@ def begin_multipart_uploads(url, key, count):
 class Attacker:
     """Holds connections, and sends or reads just enough to keep them open."""
 
-    def __init__(self, url, key):
+    def __init__(self, url, key, burst):
+        self.burst = b"x" * burst
         self.url, self.key, self.writers, self.readers, self.idle = url, key, [], [], []
 
     def run(self, is_ready):
@@ -81,7 +82,7 @@ class Attacker:
         # Each pool is taken without the key first, and then with it.
         put, complete = (s3.generate_presigned_url(*call) for call in [("put_object", at), ("complete_multipart_upload", at_upload)])
         for target, headers in (put, {}), (f"{url}/greedy/k", bearer(key)):
-            self.writers += [begin("PUT", target, {"Content-Length": 1 << 30, **headers}) for _ in range(UPLOADS)]
+            self.writers += [begin("PUT", target, {"Content-Length": 1 << 30, **headers}, self.burst) for _ in range(UPLOADS)]
         for headers in {}, bearer(key):
             self.readers += [begin("GET", f"{url}/public/?zip", headers) for _ in range(ZIPS)]
         self.readers += [begin("GET", f"{url}/events", bearer(key)) for _ in range(STREAMS)]
@@ -159,6 +160,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", default=Node.binary, help="the node's program [default: %(default)s]")
     parser.add_argument("--rounds", type=int, default=20, help="how often each request is sent [default: 20]")
+    parser.add_argument("--burst", type=int, default=0, help="bytes that each slow upload sends at once at its start [default: 0]")
     arguments = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
     Node.binary = arguments.binary
@@ -172,7 +174,7 @@ def main():
 
     processes = multiprocessing.get_context("fork")
     is_ready = processes.Event()
-    attacker = processes.Process(target=Attacker(node.url, node.issue("read,write")).run, args=[is_ready], daemon=True)
+    attacker = processes.Process(target=Attacker(node.url, node.issue("read,write"), arguments.burst).run, args=[is_ready], daemon=True)
     attacker.start()
     while not is_ready.wait(0.1):
         assert attacker.is_alive(), "the attacker has failed"
