@@ -41,7 +41,8 @@ fn curl_a_program_and_the_command_line_use_a_fresh_key_at_once_at_another_node()
     let (link, key) = (answer.split_once('?').unwrap().0, fresh());
     let get = |at: &Node| node_command().args(["get", link, "--node", &at.server.url]).env("GOSSIP_CDN_KEY", &key).output().unwrap();
     assert_eq!(get(&node).stdout, b"hello");
-    assert!(!get(&issuer).status.success(), "the host of a link gets no key");
+    let refused = get(&issuer);
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("is locked"), "the host of a link gets no key");
     issuer.server.kill();
     assert_eq!(get(&node).stdout, b"hello", "the key does not depend on its issuer");
 }

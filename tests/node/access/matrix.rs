@@ -274,10 +274,13 @@ impl Matrix {
         if self.node.root() != before {
             wrong.push(format!("a refused {method} {path} has changed a record"));
         }
+        // An object has no file name, so its GUID has no index page and no link that ends in a name.
+        let lacks_name = target.place.is_some() && path.starts_with("/blobs/") && (path.ends_with('/') || path.ends_with("/a.txt"));
         for client in admitted {
             let status = self.status(client, method, path);
             // Many requests are incomplete on purpose, so that they have no effect. They fail after the access check.
-            if matches!(status, 401 | 403 | 405 | 500..) {
+            let is_failed_read = matches!(admits, Readers | Listers | ListersWithKey) && status >= 400 && !lacks_name;
+            if is_failed_read || matches!(status, 401 | 403 | 405 | 500..) {
                 wrong.push(format!("{method} {path} must admit {}, but answers {status}", client.name));
             }
             if status < 300 && (matches!(admits, Writers | Deleters) || method == "PUT" && path.starts_with("/blobs/")) {

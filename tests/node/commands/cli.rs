@@ -445,16 +445,18 @@ fn doctor_names_a_remedy_for_what_is_wrong() {
 fn a_refused_upload_of_any_size_says_that_the_key_is_the_reason() {
     let node = Node::locked();
     let with_key = |key, arguments: &[&str]| run_with(at(&node), &[("GOSSIP_CDN_KEY", key)], arguments);
+    let (_, secret) = ROOT.split_once(':').unwrap();
     for bytes in [b"a".to_vec(), noise(20 << 20, 1)] {
         let (_folder, path) = file("a.bin", &bytes);
         let refused = with_key("root:wrong", &["put", &path]).expect(1);
-        assert!(refused.said.contains("key"), "{}", refused.said);
+        assert!(refused.said.contains("secret is wrong") && refused.said.contains("GOSSIP_CDN_KEY"), "{}", refused.said);
         let put = with_key(ROOT, &["put", &path]).expect(0);
         let id = id_of(put.lines()[0]);
         assert!(run(at(&node), &["get", id]).expect(0).out == bytes);
         with_key("root:wrong", &["rm", id]).expect(1);
-        with_key(ROOT, &["rm", id]).expect(0);
+        assert!(!with_key(ROOT, &["rm", id]).expect(0).said.contains(secret));
     }
+    assert!(!with_key(ROOT, &["put", "--help"]).expect(0).text().contains(secret));
 }
 
 #[test]
