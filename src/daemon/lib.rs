@@ -282,6 +282,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
     let (server, streams, uploads) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
     spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(uploads, wall));
+    let expiring = store.clone();
+    spawn_on(&arbiters[0].handle(), move || jobs::expire_covered_payloads(expiring));
     if let Some(renewer) = renewer {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
     }

@@ -285,6 +285,7 @@ async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerCont
     let mut pieces = Vec::with_capacity(2 * hashes.len());
     let mut total = 0;
     for hash in hashes {
+        context.store.on_peer_request(hash);
         let found = match context.store.payload(hash).map_err(|fault| errors::unable(&fault))? {
             Some(PayloadReader::Inline(bytes)) => Some(bytes),
             // It is not small, so a correct node does not ask for it here.
@@ -304,17 +305,17 @@ async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerCont
 async fn on_payload(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
     let length = |asked: &PayloadRequest| asked.end.saturating_sub(asked.offset);
     let (PayloadRequest { hash, offset, end }, permit) = ask(&request, body, &context, length).await?;
-    let absent = || errors::no_payload(hash);
-    let size = context.store.payload(hash).map_err(|fault| errors::unable(&fault))?.ok_or_else(absent)?.size();
+    context.store.on_peer_request(hash);
+    let encoder = context.store.encoder(hash).map_err(|fault| errors::unable(&fault))?.ok_or_else(|| errors::no_payload(hash))?;
+    let size = encoder.size();
     // Check this before the answer begins: if it broke off, this node would look like a dead holder.
     if offset > end || end > size {
         return Err(errors::no_range(offset, end, size));
     }
     let (sender, receiver) = mpsc::channel(PIECES);
-    let store = context.store.clone();
     let encoding = spawn_blocking(move || {
         let mut sink = PieceSender { sender, buffer: Vec::with_capacity(PIECE) };
-        let result = store.encode(hash, offset..end, &mut sink);
+        let result = encoder.encode(offset..end, &mut sink);
         io::Write::flush(&mut sink).and_then(|()| result.map_err(io::Error::other))
     });
     let (wire, body) = mpsc::channel(1);
@@ -332,7 +333,7 @@ type Passed = Option<io::Result<Bytes>>;
 /// The encoder then ends too, because its channel closes.
 ///
 /// This runs outside the connection, because the server does not poll a body while its reader takes nothing.
-async fn relay(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Result<bool>>, wire: mpsc::Sender<Passed>) {
+async fn relay(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Result<()>>, wire: mpsc::Sender<Passed>) {
     let mut pace = Pace::start();
     while let Some(piece) = pieces.recv().await {
         let length = piece.len();
@@ -342,8 +343,7 @@ async fn relay(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Resul
         }
     }
     let end = match encoding.await {
-        Ok(Ok(true)) => None,
-        Ok(Ok(false)) => Some(Err(io::Error::other("the payload was garbage-collected while it was being sent"))),
+        Ok(Ok(())) => None,
         Ok(Err(fault)) => Some(Err(fault)),
         Err(fault) => Some(Err(io::Error::other(fault))),
     };
@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     /// An encoder of that many pieces, a relay of them, and the resulting body.
-    fn relayed(count: usize, result: io::Result<bool>) -> (impl Future<Output = ()>, impl Stream<Item = io::Result<Bytes>>) {
+    fn relayed(count: usize, result: io::Result<()>) -> (impl Future<Output = ()>, impl Stream<Item = io::Result<Bytes>>) {
         let (sender, receiver) = mpsc::channel(PIECES);
         let encoding = spawn_blocking(move || {
             for _ in 0..count {
@@ -416,15 +416,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_ends_well_only_if_its_encoding_did() {
-        let (relay, body) = relayed(20, Ok(true));
+        let (relay, body) = relayed(20, Ok(()));
         let read = async { body.try_fold(0, async |sum, piece| Ok(sum + piece.len())).await };
         assert_eq!(futures_util::future::join(relay, read).await.1.unwrap(), 20 * PIECE);
-        for result in [Ok(false), Err(io::ErrorKind::InvalidData.into())] {
-            let (relay, body) = relayed(20, result);
-            let read = async { body.try_collect::<Vec<_>>().await };
-            assert!(futures_util::future::join(relay, read).await.1.is_err());
-        }
-        let (relay, body) = relayed(20, Ok(true));
+        let (relay, body) = relayed(20, Err(io::ErrorKind::InvalidData.into()));
+        assert!(futures_util::future::join(relay, body.try_collect::<Vec<_>>()).await.1.is_err());
+        let (relay, body) = relayed(20, Ok(()));
         drop(body);
         relay.await;
     }
@@ -432,7 +429,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_reader_that_takes_nothing_is_cut_off_and_keeps_no_encoder() {
         let (sender, receiver) = mpsc::channel(10);
-        let encoding = spawn_blocking(|| Ok(true));
+        let encoding = spawn_blocking(|| Ok(()));
         (0..10).for_each(|_| sender.try_send(Bytes::from(vec![1; PIECE])).unwrap());
         let (wire, body) = mpsc::channel(1);
         let start = Instant::now();

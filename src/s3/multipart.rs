@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use gossip_cdn_protocol::Payload;
 use gossip_cdn_service::multipart::{MAX_PARTS, upload_error};
 use gossip_cdn_service::quota::Demand;
 use gossip_cdn_store::{Multipart, StoredPart};
@@ -66,18 +67,16 @@ pub(super) async fn upload_part(call: &Call, input: dto::UploadPartInput) -> Ans
 pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInput) -> Answer<dto::UploadPartCopyOutput> {
     let dto::UploadPartCopyInput { bucket, key, upload_id, part_number, copy_source, copy_source_range, .. } = input;
     let (upload, plan) = call.service.multipart.find(&call.principal(), &upload_id, &bucket, &key).await?;
-    let found = read::source(call, &copy_source)?;
-    let size = found.payload.size;
-    let range = match copy_source_range.as_deref().map(dto::Range::parse) {
-        None => 0..size,
+    let range_of = |&Payload { size, .. }: &Payload| match copy_source_range.as_deref().map(dto::Range::parse) {
+        None => Ok(0..size),
         Some(Ok(dto::Range::Int { last: Some(last), .. })) if last >= size => {
-            return Err(api_error!(InvalidRange, "The copy range is outside the source object, which has {size} bytes."));
+            Err(api_error!(InvalidRange, "The copy range is outside the source object, which has {size} bytes."))
         }
-        Some(Ok(dto::Range::Int { first, last: Some(last) })) if first <= last => first..last + 1,
-        Some(_) => return Err(api_error!(InvalidArgument, "The copy source range must have the form bytes=first-last.")),
+        Some(Ok(dto::Range::Int { first, last: Some(last) })) if first <= last => Ok(first..last + 1),
+        Some(_) => Err(api_error!(InvalidArgument, "The copy source range must have the form bytes=first-last.")),
     };
-    let bytes = read::bytes(call, &found, range.clone()).await?;
-    let intake = Intake::new(call, Some(range.end - range.start), Algorithm::among(&plan.object.system_metadata)).await?;
+    let (_, length, bytes) = read::open_source(call, &copy_source, range_of).await?;
+    let intake = Intake::new(call, Some(length), Algorithm::among(&plan.object.system_metadata)).await?;
     let system_metadata = put_part(call, (&bucket, upload, part_number), intake, bytes).await?;
     let result =
         with_checksum!(system_metadata, CopyPartResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()) });

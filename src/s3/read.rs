@@ -52,24 +52,31 @@ pub(super) fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) 
     call.service.find_live(call.service.buckets.id(bucket, key))?.map_or_else(|| call.bucket(bucket).and(Err(ApiError::no_key())), Ok)
 }
 
-/// The source of a copy, if it meets the conditions of the request.
-pub(super) fn source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
+/// The source of a copy.
+fn source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
     let dto::CopySource::Bucket { bucket, key, version_id } = source else {
         return Err(api_error!(NotImplemented, "The source of a copy must be a bucket and a key."));
     };
     call.may(Right::Read, Resource::Object(call.service.buckets.owner, bucket, key))?;
-    let found = find(call, bucket, key, version_id.as_deref())?;
-    if is_modified(call, "x-amz-copy-source-", &found)? { Ok(found) } else { Err(ApiError::precondition()) }
+    find(call, bucket, key, version_id.as_deref())
 }
 
-/// The bytes of a range, for a copy.
-pub(super) async fn bytes(
+/// Opens the source of a copy, if it meets the conditions of the request. Returns its description, and the length and
+/// the bytes of the range that `range_of` chooses.
+pub(super) async fn open_source(
     call: &Call,
-    found: &Found,
-    range: Range<u64>,
-) -> Result<impl Stream<Item = Result<Bytes, ApiError>> + Unpin, ApiError> {
-    let opened = call.service.open(found, range.start).await?;
-    Ok(Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into()))))
+    name: &dto::CopySource,
+    range_of: impl Fn(&Payload) -> Result<Range<u64>, ApiError>,
+) -> Result<(Payload, u64, impl Stream<Item = Result<Bytes, ApiError>> + Unpin), ApiError> {
+    let select = |found: &Found| {
+        if !is_modified(call, "x-amz-copy-source-", found)? {
+            return Err(ApiError::precondition());
+        }
+        range_of(&found.payload).map(|range| (range.start, range))
+    };
+    let (found, range, opened) = call.service.read(source(call, name)?, select).await?;
+    let length = range.end - range.start;
+    Ok((found.payload, length, Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into())))))
 }
 
 /// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
@@ -133,13 +140,13 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) {
 pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answer<dto::GetObjectOutput> {
     let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = input;
     let found = find(call, &bucket, &key, version_id.as_deref())?;
-    let (mut headers, range) = select(call, &found, range, part_number)?;
+    let select = |found: &Found| select(call, found, range, part_number).map(|(headers, range)| (range.start, (headers, range)));
+    let (_, (mut headers, range), opened) = call.service.read(found, select).await?;
     // `s3s` sets the headers that the query overrides.
     for (name, _) in &call.parameters {
         let name = name.strip_prefix("response-").filter(|name| *name == "content-type" || HEADERS.contains(name));
         name.map(|name| headers.remove(name));
     }
-    let opened = call.service.open(&found, range.start).await?;
     call.service.blobs.counts.downloaded_bytes.inc_by(range.end - range.start);
     let body = match opened.at_once(&range) {
         Some(bytes) => s3s::Body::from(bytes).into(),

@@ -85,15 +85,18 @@ pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answe
 pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Answer<dto::CopyObjectOutput> {
     let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = input;
     let (mut object, mut media_type) = described(call, &bucket, &key)?;
-    let found = read::source(call, &copy_source)?;
-    let (size, source) = (found.payload.size, found.payload.object.clone().unwrap_or_default());
-    if metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE) {
-        if (source.bucket, source.key) == (bucket, key) {
+    let keeps_headers = metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE);
+    let (payload, size, bytes) = read::open_source(call, &copy_source, |payload| {
+        if keeps_headers && payload.object.as_ref().is_some_and(|source| source.bucket == bucket && source.key == key) {
             return Err(api_error!(InvalidRequest, "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."));
         }
-        (object.headers, media_type) = (source.headers, found.payload.media_type.clone());
+        Ok(0..payload.size)
+    })
+    .await?;
+    let source = payload.object.unwrap_or_default();
+    if keeps_headers {
+        (object.headers, media_type) = (source.headers, payload.media_type);
     }
-    let bytes = read::bytes(call, &found, 0..size).await?;
     let system_metadata =
         put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.system_metadata)).await?, bytes).await?;
     let result = with_checksum!(

@@ -27,6 +27,7 @@ use gossip_cdn_store::Store;
 use prometheus_client::metrics::counter::Counter;
 
 pub use self::open::Opened;
+pub(crate) use self::open::{LOOK, NEWS};
 pub use self::put::Arrived;
 pub use self::write::{Condition, Copies};
 use crate::quota::Quotas;

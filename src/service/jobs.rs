@@ -1,8 +1,9 @@
-//! A background job that removes abandoned multipart uploads.
+//! Background jobs that remove abandoned multipart uploads, and the payloads of overwritten versions.
 
 use std::time::{Duration, SystemTime};
 
 use gossip_cdn_protocol::WallTime;
+use gossip_cdn_store::Store;
 
 use crate::multipart::MultipartUploads;
 
@@ -10,6 +11,14 @@ use crate::multipart::MultipartUploads;
 const ABANDONED: Duration = Duration::from_hours(7 * 24);
 /// How often the node looks for such uploads.
 const SWEEP: Duration = Duration::from_hours(1);
+
+/// Every second, removes the overwritten payloads that readers at other nodes no longer ask for.
+pub async fn expire_covered_payloads(store: Store) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        store.expire_covered(tokio::time::Instant::now());
+    }
+}
 
 /// Removes abandoned multipart uploads, now and every hour.
 pub async fn expire_multipart_uploads(uploads: MultipartUploads, wall: fn() -> WallTime) {

@@ -8,6 +8,12 @@
 //! 3. A node that should have a replica. The bytes are relayed: they go to the client without being stored here.
 //! 4. Any member that has a copy, with a longer timeout. The content is stored on this node.
 //! 5. Any member that has a copy, by relay. This is tried only if this node has no space or its remote tier is failing.
+//!
+//! A version may be overwritten while it is being opened. This node then no longer fetches it, but its holders keep it
+//! for a short time. So the read continues as follows ([`Service::read`]).
+//!
+//! 6. Any live member, by relay. The reader stays with its version, so a fast writer cannot starve it.
+//! 7. If no member has the bytes any more, the read starts again with the new version.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -15,13 +21,19 @@ use std::time::Duration;
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, VersionId};
 use gossip_cdn_runtime::peers::{self, Relay};
 use gossip_cdn_store::ReadView;
+use tokio::time::{Instant, sleep};
 
-use crate::blobs::Opened;
+use crate::blobs::{LOOK, NEWS, Opened};
 use crate::{Error, Service};
 
 /// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch may wait behind
 /// others, or be far from the range. A guess: a round trip between continents.
 const CACHE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How often one read starts again with a newer version. A guess; it matters only if the holders have no room.
+const MAX_RESTARTS: usize = 16;
+/// How many members are asked for the bytes of an overwritten version, besides its likely holders.
+const MAX_ASKED: usize = 32;
+
 /// A version that has a payload. Drop or open it soon, because it holds a read transaction of the store.
 pub struct Found {
     /// Its blob.
@@ -32,6 +44,8 @@ pub struct Found {
     pub payload: Payload,
     /// All live versions of the blob.
     pub record: Record,
+    /// The version that the client asked for; `None` for the winner.
+    wanted: Option<VersionId>,
     /// The store as of the commit that had this record, so that a concurrent overwrite cannot remove the bytes.
     view: Cell<Option<ReadView>>,
 }
@@ -45,7 +59,7 @@ impl Service {
             None => record.winner().ok_or(Error::UnknownBlob)?,
         };
         let payload = version.content.payload().ok_or(Error::Deleted(version.id()))?.clone();
-        Ok(Found { blob, version: version.id(), payload, record, view: Cell::new(Some(view)) })
+        Ok(Found { blob, version: version.id(), payload, record, wanted, view: Cell::new(Some(view)) })
     }
 
     /// Finds the winner of a blob; `None` if the blob is unknown here or deleted.
@@ -56,8 +70,69 @@ impl Service {
         }
     }
 
+    /// Opens the payload of `found`, or of a newer version if `found` was overwritten and its bytes are gone. Returns
+    /// the version that it opened. Fails like [`Self::find`] if the blob was deleted meanwhile.
+    ///
+    /// `select` evaluates the request's conditions and ranges for a version, before that version is opened. It returns
+    /// the offset of the first byte to read, and whatever else the response needs.
+    pub async fn read<T, E: From<Error>>(
+        &self,
+        mut found: Found,
+        select: impl Fn(&Found) -> Result<(u64, T), E>,
+    ) -> Result<(Found, T, Opened), E> {
+        let mut restarts = 0;
+        loop {
+            let (from, selected) = select(&found)?;
+            let error = match self.open(&found, from).await {
+                Ok(opened) => return Ok((found, selected, opened)),
+                Err(error @ (Error::NoHolder | Error::NoRoom)) if restarts < MAX_RESTARTS => error,
+                Err(error) => return Err(error.into()),
+            };
+            if self.successor(&found).await?.is_none() {
+                return Err(error.into());
+            }
+            if let Ok(opened) = self.relay(&found.payload, self.live_members().await?, from).await {
+                return Ok((found, selected, opened));
+            }
+            // The client's access may rest on the old version being public.
+            let may_follow = |newer: &Found| newer.payload.is_public || !found.payload.is_public;
+            found = self.successor(&found).await?.filter(may_follow).ok_or(error)?;
+            restarts += 1;
+        }
+    }
+
+    /// Opens the winner of a blob from its first byte; `None` if the blob is unknown here or deleted.
+    pub async fn read_live(&self, blob: BlobId) -> Result<Option<(Found, Opened)>, Error> {
+        let Some(found) = self.find_live(blob)? else { return Ok(None) };
+        match self.read(found, |_| Ok((0, ()))).await {
+            Err(Error::Deleted(_)) => Ok(None),
+            read => read.map(|(found, (), opened)| Some((found, opened))),
+        }
+    }
+
+    /// The version that has replaced `found`. Waits a moment for it, because a holder may know of it before this node.
+    async fn successor(&self, found: &Found) -> Result<Option<Found>, Error> {
+        let until = Instant::now() + NEWS;
+        loop {
+            let newer = Some(self.find(found.blob, found.wanted)?).filter(|newer| newer.version != found.version);
+            if newer.is_some() || Instant::now() >= until {
+                return Ok(newer);
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    /// At most [`MAX_ASKED`] other members that are alive.
+    async fn live_members(&self) -> Result<Vec<Member>, Error> {
+        let members = self.driver.look(|node, _| {
+            let live = node.membership().others().map(|(member, _)| member).filter(|member| node.membership().is_live(member.id));
+            live.take(MAX_ASKED).cloned().collect()
+        });
+        Ok(members.await?)
+    }
+
     /// Opens the payload of a version, to be read from the offset `from` on.
-    pub async fn open(&self, found: &Found, from: u64) -> Result<Opened, Error> {
+    async fn open(&self, found: &Found, from: u64) -> Result<Opened, Error> {
         let Found { blob, version, ref payload, .. } = *found;
         let here = found.view.take().map_or_else(|| self.store.payload(payload.hash), |view| view.payload(payload.hash))?;
         if here.is_none()

@@ -97,7 +97,7 @@ pub use payloads::pins::Pin;
 use payloads::pins::Pins;
 pub use payloads::tree::{decode, groups};
 use payloads::verified::Verified;
-pub use payloads::{FirstReading, PayloadReader, PutError, ReadError};
+pub use payloads::{Encoder, FirstReading, PayloadReader, PutError, ReadError};
 use redb::Error;
 pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};

@@ -8,6 +8,7 @@
 //! Garbage collection does not interrupt a reader. The file is only unlinked, and its space is freed when the last
 //! reader closes it.
 
+pub(super) mod covered;
 pub(super) mod damage;
 pub(super) mod hot;
 pub(super) mod medium;
@@ -257,38 +258,68 @@ fn look(view: &View, hash: ContentHash) -> Result<Option<PayloadPlace>, Error> {
     Ok(view.get(tables::PAYLOADS, &hash.0)?.map(|row| PayloadPlace::File(row.value())))
 }
 
+/// A payload that is open for a peer. Garbage collection does not affect it any more.
+pub struct Encoder {
+    shared: Arc<Shared>,
+    hash: ContentHash,
+    payload: PayloadReader,
+    /// `None` if the payload is so short that it has no tree.
+    outboard: Option<File>,
+}
+
 impl Store {
-    /// Writes a range of a payload to a peer in bao encoding. The range must begin and end between groups. Returns
-    /// false if the payload is not here. Blocks.
+    /// Opens a payload and its tree for a peer; `None` if the payload is not here.
+    pub fn encoder(&self, hash: ContentHash) -> io::Result<Option<Encoder>> {
+        let Some(payload) = self.payload(hash).map_err(io::Error::other)? else { return Ok(None) };
+        match (payload.size() > TREELESS_MAX as u64).then(|| File::open(self.shared.folder.outboard(hash))).transpose() {
+            Ok(outboard) => Ok(Some(Encoder { shared: Arc::clone(&self.shared), hash, payload, outboard })),
+            // The payload was collected just now.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens a payload and encodes a range of it ([`Encoder::encode`]). Returns false if the payload is not here.
+    pub fn encode(&self, hash: ContentHash, range: Range<u64>, sink: impl Write) -> io::Result<bool> {
+        self.encoder(hash)?.map_or(Ok(false), |encoder| encoder.encode(range, sink).map(|()| true))
+    }
+}
+
+impl Encoder {
+    /// Length of the payload in bytes.
+    pub fn size(&self) -> u64 {
+        self.payload.size()
+    }
+
+    /// Writes a range of the payload in bao encoding. The range must begin and end between groups. Blocks.
     ///
     /// Every group is checked before it is written, so a damaged copy ends the stream with
     /// [`io::ErrorKind::InvalidData`].
-    pub fn encode(&self, hash: ContentHash, range: Range<u64>, sink: impl Write) -> io::Result<bool> {
-        let Some(payload) = self.payload(hash).map_err(io::Error::other)? else { return Ok(false) };
+    pub fn encode(self, range: Range<u64>, sink: impl Write) -> io::Result<()> {
+        let Self { shared, hash, payload, outboard } = self;
         let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
         if range.start > range.end || range.end > payload.size() || ![range.start, range.end].iter().all(bounds) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the byte range is outside the payload or not aligned to 16 KiB"));
         }
         if range.is_empty() {
-            return Ok(true);
+            return Ok(());
         }
         let (medium, size) = match payload {
-            PayloadReader::Inline(bytes) => return tree::encode_whole(hash, &bytes, &range, sink).map(|()| true),
+            PayloadReader::Inline(bytes) => return tree::encode_whole(hash, &bytes, &range, sink),
             PayloadReader::File { file, size } => (Medium::File(file), size),
             PayloadReader::Unread(FirstReading { medium, size, .. }) => (medium, size),
         };
-        let encoded = if size > TREELESS_MAX as u64 {
-            let outboard = File::open(self.shared.folder.outboard(hash))?;
-            Tree { hash, size, outboard: &outboard }.encode(&medium, &range, sink).map_err(io::Error::from)
+        let encoded = if let Some(outboard) = &outboard {
+            Tree { hash, size, outboard }.encode(&medium, &range, sink).map_err(io::Error::from)
         } else {
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
             medium.read_exact_at(0, &mut bytes).and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
         };
         // If the reader of the sink is gone, the error is of another kind.
         if encoded.as_ref().is_err_and(is_damage) {
-            self.shared.note_damage(hash, medium.evidence());
+            shared.note_damage(hash, medium.evidence());
         }
-        encoded.map(|()| true)
+        encoded
     }
 }
 
@@ -323,6 +354,19 @@ mod tests {
         assert!(fixture.store.encode(hash, 6 * group..100_000, Vec::new()).unwrap());
         let (fixture, hash) = with_payload(b"").await;
         assert!(fixture.store.encode(hash, 0..0, Vec::new()).unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_payload_that_is_open_for_a_peer_is_sent_although_it_is_collected() {
+        let bytes = noise(70 * GROUP, 1);
+        let (fixture, hash) = with_payload(&bytes).await;
+        let (encoder, record) = (fixture.store.encoder(hash).unwrap().unwrap(), fixture.store.blob(blob(1)).unwrap().unwrap());
+        fixture.persist(&[(blob(1), &write(&record, 1, 9, gossip_cdn_protocol::Content::Tombstone))]).await;
+        fixture.drain().await;
+        assert!(fixture.files("payloads").is_empty());
+        let (size, mut sent) = (encoder.size(), Vec::new());
+        encoder.encode(0..size, &mut sent).unwrap();
+        assert!(tree::decode(hash, size, &(0..size), &sent).unwrap() == bytes);
     }
 
     #[tokio::test]

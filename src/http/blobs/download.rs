@@ -22,7 +22,7 @@ use actix_web::web::{Bytes, Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::store::Store as _;
-use gossip_cdn_protocol::{BlobId, Payload, VersionId};
+use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
 use gossip_cdn_schema::links::{is_payload, link};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::page::Text;
@@ -160,6 +160,19 @@ pub(crate) fn allowed() -> HttpResponse {
         .finish()
 }
 
+/// Why a request ends without reading the payload.
+enum Unread {
+    /// Its answer has no body.
+    Answered(HttpResponse),
+    Failed(Error),
+}
+
+impl From<Error> for Unread {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
 /// Answers with the payload of a blob, if it has that file name.
 pub(crate) async fn serve(
     request: &HttpRequest,
@@ -175,32 +188,28 @@ pub(crate) async fn serve(
         Err(Error::UnknownBlob) if service.blobs.record(blob).await?.is_some() => service.find(blob, wanted)?,
         found => found?,
     };
-    let Found { version, ref payload, ref record, .. } = found;
-    if name.is_some_and(|name| payload.file_name.as_deref() != Some(name)) {
-        return Err(other_name());
-    }
-    let save = query.download.as_deref().is_some_and(is_set);
-    let in_browser = accept::form(request.headers()) == accept::Form::Html;
-    let conflict = record.versions().len() > 1;
     let now = (service.wall)();
-    let modified = last_modified(version.stamp, now);
-    let subject = Subject { blob, version, modified, payload, pinned: wanted.is_some(), save, in_browser, conflict, policy };
-
-    match conditional::of_read(request.headers(), payload.hash, version.stamp, now) {
-        ReadOutcome::Failed => return Err(Error::Precondition(Some(payload.hash))),
-        ReadOutcome::NotModified => {
-            let mut answer = HttpResponse::NotModified();
-            headers::validate(&mut answer, subject);
-            return Ok(answer.finish());
+    let select = |found: &Found| {
+        if name.is_some_and(|name| found.payload.file_name.as_deref() != Some(name)) {
+            return Err(other_name().into());
         }
-        ReadOutcome::Proceed => {}
-    }
-    if request.method() == Method::HEAD {
-        return head(request, service, subject, started);
-    }
-    let parts = parts_of(request.headers(), payload, conditional::strong_date(record, now))?;
-    let looked_up = started.elapsed();
-    let opened = service.open(&found, parts.first().map_or(0, |part| part.start)).await?;
+        match conditional::of_read(request.headers(), found.payload.hash, found.version.stamp, now) {
+            ReadOutcome::Failed => return Err(Error::Precondition(Some(found.payload.hash)).into()),
+            ReadOutcome::NotModified => return Err(Unread::Answered(not_modified(subject_of(request, found, query, policy, now)))),
+            ReadOutcome::Proceed => {}
+        }
+        if request.method() == Method::HEAD {
+            return Err(Unread::Answered(head(request, service, subject_of(request, found, query, policy, now), started)?));
+        }
+        let parts = parts_of(request.headers(), &found.payload, conditional::strong_date(&found.record, now))?;
+        Ok((parts.first().map_or(0, |part| part.start), (parts, started.elapsed())))
+    };
+    let (found, (parts, looked_up), opened) = match service.read(found, select).await {
+        Ok(read) => read,
+        Err(Unread::Answered(answer)) => return Ok(answer),
+        Err(Unread::Failed(error)) => return Err(error),
+    };
+    let (subject, payload) = (subject_of(request, &found, query, policy, now), &found.payload);
 
     let mut answer = HttpResponse::build(if parts.is_empty() { StatusCode::OK } else { StatusCode::PARTIAL_CONTENT });
     headers::describe(&mut answer, subject, cache_status(&opened));
@@ -222,6 +231,13 @@ pub(crate) async fn serve(
     })
 }
 
+fn subject_of<'a>(request: &HttpRequest, found: &'a Found, query: &DownloadQuery, policy: ContentPolicy, now: WallTime) -> Subject<'a> {
+    let Found { blob, version, ref payload, ref record, .. } = *found;
+    let (pinned, save) = (query.version.is_some(), query.download.as_deref().is_some_and(is_set));
+    let (in_browser, conflict) = (accept::form(request.headers()) == accept::Form::Html, record.versions().len() > 1);
+    Subject { blob, version, modified: last_modified(version.stamp, now), payload, pinned, save, in_browser, conflict, policy }
+}
+
 /// Answers 404 with the payload of a blob, whatever ranges and conditions say; `None` if the blob has no payload.
 pub(crate) async fn as_not_found(
     request: &HttpRequest,
@@ -229,8 +245,7 @@ pub(crate) async fn as_not_found(
     blob: BlobId,
     policy: ContentPolicy,
 ) -> Result<Option<HttpResponse>, Error> {
-    let Some(found) = service.find_live(blob)? else { return Ok(None) };
-    let (version, payload, opened) = (found.version, &found.payload, service.open(&found, 0).await?);
+    let Some((Found { version, ref payload, .. }, opened)) = service.read_live(blob).await? else { return Ok(None) };
     let modified = last_modified(version.stamp, (service.wall)());
     let subject = Subject { blob, version, modified, payload, pinned: false, save: false, in_browser: false, conflict: false, policy };
     let mut answer = HttpResponse::NotFound();
@@ -293,6 +308,12 @@ fn body(opened: &Opened, part: Range<u64>) -> BoxBody {
         Some(bytes) => bytes.boxed(),
         None => SizedStream::new(part.end - part.start, Box::pin(opened.stream(part))).boxed(),
     }
+}
+
+fn not_modified(subject: Subject<'_>) -> HttpResponse {
+    let mut answer = HttpResponse::NotModified();
+    headers::validate(&mut answer, subject);
+    answer.finish()
 }
 
 fn head(request: &HttpRequest, service: &Service, subject: Subject<'_>, started: Instant) -> Result<HttpResponse, Error> {

@@ -18,6 +18,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_schema::keys::{base_name, is_folder};
 use gossip_cdn_server::request::client_of;
+use gossip_cdn_service::read::Found;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use rawzip::ZipArchiveWriter;
@@ -81,8 +82,8 @@ impl Archive {
 
     async fn write_file(&self, zip: &mut ZipArchiveWriter<&Self>, key: &str) -> io::Result<()> {
         let failed = |error: Error| io::Error::other(error.describe().2);
-        let Some(found) = self.service.find_live(self.folder.with_key(key.to_owned()).id()).map_err(failed)? else { return Ok(()) };
-        let (version, payload, opened) = (found.version, &found.payload, self.service.open(&found, 0).await.map_err(failed)?);
+        let blob = self.folder.with_key(key.to_owned()).id();
+        let Some((Found { version, payload, .. }, opened)) = self.service.read_live(blob).await.map_err(failed)? else { return Ok(()) };
         // On Windows these characters would lead out of the folder.
         let name = key.strip_prefix(&self.folder.key).unwrap_or(key).replace(['\\', ':'], "_");
         let modified = UtcDateTime::from_unix((version.stamp.wall().min((self.service.wall)()).0 / 1000).cast_signed());

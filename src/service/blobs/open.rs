@@ -32,9 +32,9 @@ const FIRST_BYTE: Duration = Duration::from_secs(30);
 
 /// How long to wait for a blob that is unknown here: a client with a fresh link from another node may arrive before the
 /// record.
-const NEWS: Duration = Duration::from_millis(200);
+pub(crate) const NEWS: Duration = Duration::from_millis(200);
 /// How often to look for it meanwhile.
-const LOOK: Duration = Duration::from_millis(10);
+pub(crate) const LOOK: Duration = Duration::from_millis(10);
 
 /// A payload that can be read.
 pub struct Opened {

@@ -20,7 +20,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
 use parking_lot::{Condvar, Mutex};
+use tokio::time::Instant;
 
+use super::covered::Covered;
 use crate::{Booking, Shared};
 
 /// Most payloads that wait for their records. Further ones are queued at once. As many as the writer's queue has
@@ -43,6 +45,8 @@ struct PinState {
     waiting: BTreeMap<ContentHash, Bytes>,
     /// Total length of the waiting bytes.
     waiting_bytes: usize,
+    /// Unclaimed payloads that stay for readers at other nodes.
+    covered: Covered,
 }
 
 impl PinState {
@@ -117,6 +121,33 @@ impl Pins {
         let mut state = self.state.lock();
         state.spared.remove(&hash);
         state.released.remove(&hash);
+        state.covered.remove(hash);
+    }
+
+    /// Notes that the version of a payload was overwritten.
+    pub(crate) fn on_covered(&self, hash: ContentHash) {
+        let mut state = self.state.lock();
+        let displaced = state.covered.on_covered(hash, Instant::now());
+        state.released.extend(displaced);
+    }
+
+    /// Notes a peer's request. Returns whether it is for a covered payload.
+    pub(crate) fn on_peer_request(&self, hash: ContentHash) -> bool {
+        self.state.lock().covered.on_request(hash, Instant::now())
+    }
+
+    /// Whether an unclaimed payload is to stay as cache. A pinned one is not, because a record may be about to name it.
+    pub(crate) fn stays_as_cache(&self, hash: ContentHash) -> bool {
+        let state = self.state.lock();
+        state.covered.contains(hash) && !state.counts.contains_key(&hash)
+    }
+
+    /// Releases the covered payloads whose time is over. Returns whether the writer has any payload to look at.
+    pub(crate) fn expire_covered(&self, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        let expired = state.covered.take_expired(now);
+        state.released.extend(expired);
+        !state.released.is_empty()
     }
 
     /// Ends the collection of these payloads, whether it succeeded or not.

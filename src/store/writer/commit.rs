@@ -14,6 +14,7 @@
 //! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing and is fetched
 //!    again. Claims for superseded versions are dropped.
 //! 6. The usage counters match the tables after every commit.
+//! 7. As an exception to 4, an overwritten payload may stay as cache for a short time ([`crate::payloads::covered`]).
 //!
 //! Garbage collection is how a node reclaims disk space. A large payload is a file, which is unlinked after the commit.
 //! A small payload is a row in the database, whose pages are reused for later writes. There is no compaction: the node
@@ -269,6 +270,9 @@ impl<'pins> Batch<'pins> {
     fn disclaim(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
         self.rows.remove(tables::OWNERS, &tables::owner_bytes(hash, key));
         self.candidates.insert(hash);
+        if self.is_here(hash)? && self.has_payload(key)? {
+            self.pins.on_covered(hash);
+        }
         if !self.rows.has(tables::MISSING, &hash.0)? {
             return Ok(());
         }
@@ -284,6 +288,12 @@ impl<'pins> Batch<'pins> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a live version of a record names any payload.
+    fn has_payload(&self, key: &KeyBytes) -> Result<bool, Error> {
+        let record = self.rows.get(tables::RECORDS, key)?.map(|row| encoding::record_of(row.value())).transpose()?;
+        Ok(record.is_some_and(|record| record.payloads().next().is_some()))
     }
 
     /// Forgets that the copy of a payload was damaged. Returns whether it was.
@@ -417,7 +427,7 @@ impl<'pins> Batch<'pins> {
             if self.is_claimed(hash)? || self.is_proposed(hash)? {
                 continue;
             }
-            if !self.pins.condemn(hash) {
+            if self.keep_covered(hash)? || !self.pins.condemn(hash) {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
                 continue;
             }

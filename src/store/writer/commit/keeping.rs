@@ -36,6 +36,15 @@ impl Batch<'_> {
         self.remove_cache(hash, copy.size)
     }
 
+    /// Makes an unclaimed payload cache, if readers at other nodes may still need it. Returns whether it did.
+    pub(super) fn keep_covered(&mut self, hash: ContentHash) -> Result<bool, Error> {
+        let stays = self.pins.stays_as_cache(hash) && !self.is_only_offloaded(hash)?;
+        if stays {
+            self.mark_cache(hash)?;
+        }
+        Ok(stays)
+    }
+
     /// Adds a payload that only readers want. A copy that is kept already stays so.
     pub(crate) fn cached_payload(&mut self, hash: ContentHash, size: u64, inline: Option<&bytes::Bytes>) -> Result<(), Error> {
         let was_kept = self.rows.copy(hash)?.is_some_and(|copy| copy.is_kept);
