@@ -222,7 +222,8 @@ pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_we
         Ok(()) => request::head_as_get(request, next).await?,
         Err(error) => {
             let problem = errors::of_request(request.request(), error);
-            let body = Body::new(request.extract::<actix_web::web::Payload>().await?, ClientTimeout::default());
+            let payload = request.extract::<actix_web::web::Payload>().await?;
+            let body = Body::new(request.request(), payload, ClientTimeout::default());
             request.conn_data::<GivenUp>().inspect(|given_up| given_up.hold(body));
             request.error_response(problem)
         }

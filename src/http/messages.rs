@@ -154,7 +154,7 @@ pub(crate) async fn say(
     }
     let client_timeout = service.settings.client_timeout;
     let _memory = body::reserve(&request, MAX_BODY)?;
-    let incoming = Incoming::new(body, client_timeout);
+    let incoming = Incoming::new(&request, body, client_timeout);
     let body = match read(incoming.clone(), client_timeout).await {
         Ok(body) => Body::of(body),
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),

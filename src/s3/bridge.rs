@@ -48,7 +48,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
     let call = Rc::new(Call {
         request: request.request().clone(),
         parameters: validation::parameters(request.request()).map(|(name, value)| (name.into_owned(), value.into_owned())).collect(),
-        body: Body::new(payload, service.settings.client_timeout),
+        body: Body::new(request.request(), payload, service.settings.client_timeout),
         xml: Cell::new(None),
         service,
         guards,

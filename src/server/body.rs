@@ -6,12 +6,14 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context as Waking, Poll};
 
+use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
 use actix_web::web::{Bytes, Payload};
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::Sha256Digest;
 use sha2::{Digest as _, Sha256};
 
+use crate::serve::Connection;
 use crate::timeout::ClientTimeout;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, PayloadError>>>>;
@@ -27,8 +29,16 @@ struct Inner {
 }
 
 impl Body {
-    /// Reads `payload` until it ends or the client times out.
-    pub fn new(payload: Payload, client_timeout: ClientTimeout) -> Self {
+    /// Reads the `payload` of `request` until it ends or the client times out.
+    pub fn new(request: &HttpRequest, mut payload: Payload, client_timeout: ClientTimeout) -> Self {
+        let open = request.conn_data::<Rc<Connection>>().map(|connection| connection.read_ahead.open_body());
+        let payload = stream::poll_fn(move |waking| {
+            let next = payload.poll_next_unpin(waking);
+            if let (Poll::Pending, Some(open)) = (&next, &open) {
+                open.on_drained();
+            }
+            next
+        });
         let chunks = stream::unfold((payload, client_timeout.begin()), |(mut payload, mut left)| async move {
             let next = left.wait(payload.next(), |chunk| chunk.as_ref().and_then(|chunk| chunk.as_ref().ok()).map_or(0, Bytes::len));
             let chunk = next.await.unwrap_or_else(|| Some(Err(PayloadError::Io(io::ErrorKind::TimedOut.into()))))?;

@@ -13,6 +13,7 @@
 //! | any other state outside a request | `connection::MAX_IDLE` |
 
 mod connection;
+mod read_ahead;
 
 use std::fmt::Debug;
 use std::io;
@@ -21,7 +22,7 @@ use std::num::NonZero;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use actix_http::error::DispatchError;
@@ -189,7 +190,7 @@ async fn accept(
     Ok((Accepted { stream: begun.map_err(DispatchError::Io)?, connection }, Protocol::Http1, peer))
 }
 
-/// A stream that reports what it reads to the state of its connection.
+/// A stream that reads as much as the state of its connection allows, and reports it there.
 struct Accepted {
     stream: Stream,
     connection: Rc<Connection>,
@@ -197,14 +198,33 @@ struct Accepted {
 
 impl AsyncRead for Accepted {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        Pin::new(&mut self.stream).poll_read(context, buffer).map_ok(|()| self.connection.on_read(buffer.filled().len() - before))
+        let (Self { stream, connection }, before) = (&mut *self, buffer.filled().len());
+        if let Some(limit) = ready!(connection.read_ahead.poll_limit(context)) {
+            let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
+            ready!(Pin::new(stream).poll_read(context, &mut limited))?;
+            let bytes = limited.filled().len();
+            buffer.advance(bytes);
+            connection.read_ahead.on_read(bytes);
+        } else {
+            ready!(Pin::new(stream).poll_read(context, buffer))?;
+        }
+        connection.on_read(buffer.filled().len() - before);
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Accepted {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, context: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    /// Without vectored writes, actix-web copies each chunk of a body into a buffer that the connection keeps.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -103,7 +103,7 @@ pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
 use serde::{Deserialize, Serialize};
 pub use space::Booking;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 pub use upload::{Stored, Upload};
 use view::{Memtables, View};
 pub use writer::Writer;
@@ -285,6 +285,8 @@ struct Shared {
     /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote something.
     counted: Mutex<Option<Summary>>,
     hot: Hot,
+    /// The memory for the blocks of uploads, in bytes.
+    block_budget: Arc<Semaphore>,
     space: space::SpaceState,
     remote: OnceLock<Arc<remote::RemoteLink>>,
     /// Bytes that the journal has and the tables do not.

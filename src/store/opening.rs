@@ -85,6 +85,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         recent,
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),
+        block_budget: Arc::new(tokio::sync::Semaphore::new(crate::upload::BLOCK_BUDGET)),
         space: Default::default(),
         remote: Default::default(),
         commits: 0.into(),

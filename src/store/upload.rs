@@ -1,29 +1,41 @@
 //! Streams an upload from a client to disk. Its length and hash are not known in advance.
 //!
 //! 1. Memory use is constant: one block is buffered while the previous block is hashed and written on the blocking
-//!    pool.
+//!    pool. Blocks above [`SMALL_BLOCK`] are lent from a budget that all uploads share, for at most [`MAX_LOAN`]. So an
+//!    upload that stalls keeps only a small block, and one that finds the budget used up writes small blocks.
 //! 2. An upload that fails or is dropped leaves nothing behind.
 //! 3. After [`Upload::finish`], the caller writes the blob's record (metadata). The record never becomes durable before
 //!    the payload (content). A small payload is stored in the same commit as the record, or in an earlier commit. A
 //!    large payload is a file, which is synced with fsync before `finish` returns.
 
 use std::io::{self, BufWriter, Write};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreError};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, timeout_at};
 
 use super::folder::TempFile;
 use super::payloads::pins::Pin;
-use super::payloads::tree::{TREELESS_MAX, TreeHasher};
+use super::payloads::tree::{GROUP, TREELESS_MAX, TreeHasher};
 use super::writer::queue::{PayloadRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
-/// Bytes collected before they are written at once. A payload that needs a tree has several blocks.
+/// Most bytes collected before they are written at once. A payload that needs a tree has several blocks.
 const BLOCK: usize = TREELESS_MAX;
+/// The bytes that every upload may collect without a loan.
+const SMALL_BLOCK: usize = 64 << 10;
+const _: () = assert!(SMALL_BLOCK > INLINE_MAX && SMALL_BLOCK.is_multiple_of(GROUP));
+/// Most bytes of the larger blocks of all uploads. Sixteen fast uploads can each collect one block and write another.
+pub(super) const BLOCK_BUDGET: usize = 32 * BLOCK;
+/// How long a larger block waits for its client. A guess: one more write a second costs a slow upload nothing.
+const MAX_LOAN: Duration = Duration::from_secs(1);
 
 /// A stored payload. It is kept at least until its pin is dropped.
 #[derive(Debug)]
@@ -47,15 +59,27 @@ pub struct Upload {
     size: u64,
     /// The last bytes that arrived, at most a block.
     collected: Vec<u8>,
+    /// Lets `collected` grow beyond [`SMALL_BLOCK`].
+    loan: Option<Loan>,
+    /// Whether the block before was a full one.
+    is_fast: bool,
     booking: Booking,
     /// Writes the blocks before them. `None`: there are none, or they cannot be written.
     spilling: Option<JoinHandle<io::Result<Spill>>>,
 }
 
+/// A part of [`BLOCK_BUDGET`].
+struct Loan {
+    /// One permit for each byte of the block.
+    bytes: OwnedSemaphorePermit,
+    until: Instant,
+}
+
 impl Store {
     /// Begins an upload from a client.
     pub fn upload(&self) -> Upload {
-        Upload { shared: Arc::clone(&self.shared), size: 0, collected: Vec::new(), booking: Booking::new(&self.shared), spilling: None }
+        let (shared, booking) = (Arc::clone(&self.shared), Booking::new(&self.shared));
+        Upload { shared, size: 0, collected: Vec::new(), loan: None, is_fast: false, booking, spilling: None }
     }
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
@@ -77,34 +101,70 @@ impl Upload {
         self.size += bytes.len() as u64;
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            if self.collected.len() == BLOCK {
-                self.spill().await?;
+            if self.collected.len() == self.block_size() && !self.enlarge_block() {
+                self.spill(self.collected.len()).await?;
             }
-            let (head, tail) = rest.split_at(rest.len().min(BLOCK - self.collected.len()));
+            let (head, tail) = rest.split_at(rest.len().min(self.block_size() - self.collected.len()));
             self.collected.extend_from_slice(head);
             rest = tail;
         }
         Ok(())
     }
 
-    /// Has the collected block hashed and written, after the one before it.
-    async fn spill(&mut self) -> io::Result<()> {
+    /// Waits for the client's next bytes. If they come late, writes what was collected, to free its memory. Fails like
+    /// [`Self::write`].
+    pub async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
+        let mut next = pin!(next);
+        if let Some(loan) = &self.loan {
+            if let Ok(next) = timeout_at(loan.until, &mut next).await {
+                return Ok(next);
+            }
+            self.spill(self.collected.len() / GROUP * GROUP).await?;
+        }
+        Ok(next.await)
+    }
+
+    fn block_size(&self) -> usize {
+        self.loan.as_ref().map_or(SMALL_BLOCK, |loan| loan.bytes.num_permits())
+    }
+
+    /// Borrows a larger block. Returns false if there is no larger one, or if the budget is used up.
+    fn enlarge_block(&mut self) -> bool {
+        let size = if self.is_fast { BLOCK } else { BLOCK.min(2 * self.block_size()) };
+        let more = u32::try_from(size).ok().filter(|_| size > self.block_size());
+        let Some(bytes) = more.and_then(|size| Arc::clone(&self.shared.block_budget).try_acquire_many_owned(size).ok()) else {
+            return false;
+        };
+        let until = self.loan.as_ref().map_or_else(|| Instant::now() + MAX_LOAN, |loan| loan.until);
+        self.loan = Some(Loan { bytes, until });
+        self.collected.reserve_exact(size - self.collected.len());
+        true
+    }
+
+    /// Has the first `length` collected bytes hashed and written, after the block before them. Only the last block may
+    /// end inside a group.
+    async fn spill(&mut self, length: usize) -> io::Result<()> {
         let before = match self.spilling.take() {
             Some(spilling) => Some(spilling.await.map_err(io::Error::other)??),
             None => None,
         };
-        let (shared, block) = (Arc::clone(&self.shared), std::mem::replace(&mut self.collected, Vec::with_capacity(BLOCK)));
-        self.spilling = Some(spawn_blocking(move || before.map_or_else(|| Spill::new(&shared), Ok)?.absorb(&shared, &block)));
+        let rest = self.collected.split_off(length);
+        let (shared, block, loan) = (Arc::clone(&self.shared), std::mem::replace(&mut self.collected, rest), self.loan.take());
+        self.is_fast = length == BLOCK;
+        self.spilling = Some(spawn_blocking(move || {
+            let _loan = loan;
+            before.map_or_else(|| Spill::new(&shared), Ok)?.absorb(&shared, &block)
+        }));
         Ok(())
     }
 
     /// Ends the upload. A large payload's file becomes durable and its row is queued. A small payload waits for its
     /// record.
     pub async fn finish(mut self) -> io::Result<Stored> {
-        if self.size > BLOCK as u64 {
-            self.spill().await?;
+        if self.size > self.collected.len() as u64 {
+            self.spill(self.collected.len()).await?;
         }
-        let Self { shared, collected: mut bytes, size, spilling, booking } = self;
+        let Self { shared, collected: mut bytes, size, spilling, booking, loan: _loan, .. } = self;
         if let Some(spilling) = spilling {
             let spill = spilling.await.map_err(io::Error::other)??;
             return spawn_blocking(move || spill.finish(&shared, size, booking)).await.map_err(io::Error::other)?;
@@ -184,7 +244,8 @@ impl Spill {
         }
         let (hash, mut writer) = self.tree.finish()?;
         writer.flush()?;
-        place(shared, hash, Sha256Digest(self.sha256.finalize().into()), size, &self.data, Some(&self.outboard), booking)
+        let outboard = Some(&self.outboard).filter(|_| size > TREELESS_MAX as u64);
+        place(shared, hash, Sha256Digest(self.sha256.finalize().into()), size, &self.data, outboard, booking)
     }
 }
 
@@ -222,6 +283,42 @@ mod tests {
         }
         assert!(fixture.files("tmp").is_empty());
         assert_eq!(fixture.files("payloads").len(), 3 + 2 * 2, "three that stand alone, and two with a tree");
+    }
+
+    /// Finishes an upload, and checks that the store has these bytes, with a tree only if they need one.
+    async fn assert_stored(fixture: &Fixture, upload: Upload, bytes: &[u8]) {
+        let stored = upload.finish().await.unwrap();
+        assert_eq!((stored.hash, stored.sha256.0), (ContentHash::of(bytes), Sha256::digest(bytes).into()));
+        fixture.persist(&[(blob(1), &write(&Record::default(), 1, 5, content(bytes, None)))]).await;
+        assert!(fixture.after_a_crash().bytes(stored.hash).as_deref() == Some(bytes));
+        assert_eq!(fixture.files("payloads").len(), 1 + usize::from(bytes.len() > TREELESS_MAX));
+    }
+
+    #[tokio::test]
+    async fn an_upload_writes_small_blocks_while_the_budget_is_used_up() {
+        for size in [SMALL_BLOCK + 1, BLOCK, BLOCK + 1] {
+            let (fixture, bytes) = (Fixture::new(), noise(size, 1));
+            fixture.store.shared.block_budget.forget_permits(BLOCK_BUDGET);
+            let mut upload = fixture.store.upload();
+            upload.write(bytes.clone().into()).await.unwrap();
+            assert!(upload.collected.capacity() <= SMALL_BLOCK);
+            assert_stored(&fixture, upload, &bytes).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_that_waits_for_its_client_gives_its_block_back() {
+        for (burst, size) in [(900_000, 900_001), (8 * GROUP, 8 * GROUP), (900_000, 3 * BLOCK)] {
+            let (fixture, bytes) = (Fixture::new(), noise(size, 1));
+            let mut upload = fixture.store.upload();
+            upload.write(bytes[..burst].to_vec().into()).await.unwrap();
+            assert_eq!(upload.collected.len(), burst);
+            upload.wait_for(tokio::time::sleep(2 * MAX_LOAN)).await.unwrap();
+            assert!(upload.collected.capacity() < GROUP);
+            assert_eq!(fixture.store.shared.block_budget.available_permits(), BLOCK_BUDGET);
+            upload.write(bytes[burst..].to_vec().into()).await.unwrap();
+            assert_stored(&fixture, upload, &bytes).await;
+        }
     }
 
     #[tokio::test]

@@ -303,7 +303,7 @@ fn cache_status(opened: &Opened) -> HeaderValue {
 }
 
 fn body(opened: &Opened, part: Range<u64>) -> BoxBody {
-    // The framework copies a body that it gets in one piece, so only small ones go that way.
+    // The framework may copy a body that it gets in one piece, so only small ones go that way.
     match opened.at_once(&part) {
         Some(bytes) => bytes.boxed(),
         None => SizedStream::new(part.end - part.start, Box::pin(opened.stream(part))).boxed(),

@@ -110,7 +110,7 @@ impl FromRequest for Upload {
         let parts = <(HttpRequest, Query<UploadQuery>, Data<Service>, Payload)>::from_request(request, payload);
         Box::pin(async move {
             let (request, query, service, payload) = parts.await?;
-            Ok(Self { body: Body::new(payload, service.settings.client_timeout), request, query, service })
+            Ok(Self { body: Body::new(&request, payload, service.settings.client_timeout), request, query, service })
         })
     }
 }

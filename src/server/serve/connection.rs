@@ -25,6 +25,7 @@ use actix_web::web::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::read_ahead::ReadAhead;
 use super::{HEAD_TIMEOUT, KEEP_ALIVE};
 use crate::pool::{Client, Permit};
 
@@ -57,6 +58,7 @@ pub(crate) struct Connection {
     pub(crate) client: Cell<Client>,
     /// The permit of the current request, once it is admitted.
     pub(crate) permit: RefCell<Option<Permit>>,
+    pub(crate) read_ahead: Rc<ReadAhead>,
     is_in_request: Cell<bool>,
     /// When the connection was accepted, or its last response ended.
     since: Cell<Instant>,
@@ -116,6 +118,7 @@ impl Connection {
             connections,
             client: Cell::new(client),
             permit: RefCell::default(),
+            read_ahead: Rc::default(),
             is_in_request: Cell::new(false),
             since: Cell::new(Instant::now()),
             head_bytes: Cell::new(0),
@@ -169,6 +172,8 @@ impl Drop for InRequest {
     fn drop(&mut self) {
         let Self(connection) = self;
         connection.permit.take();
+        // A body may outlive its request. What the client still sends then has to be read and discarded.
+        connection.read_ahead.close_body();
         connection.is_in_request.set(false);
         connection.since.set(Instant::now());
         connection.head_bytes.set(0);

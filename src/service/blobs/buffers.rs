@@ -25,9 +25,9 @@ struct Idle {
 }
 
 impl Idle {
-    /// The smallest buffer that is large enough, but at most twice as large as needed.
+    /// The smallest buffer that is large enough, but less than twice as large as needed.
     fn take(&mut self, length: usize) -> Option<Box<[u8]>> {
-        let fits = length..=length.saturating_mul(2);
+        let fits = length..length.saturating_mul(2);
         let fitting = self.buffers.iter().enumerate().filter(|(_, buffer)| fits.contains(&buffer.len()));
         let (place, _) = fitting.min_by_key(|(_, buffer)| buffer.len())?;
         let buffer = self.buffers.swap_remove(place);

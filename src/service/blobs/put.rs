@@ -98,7 +98,7 @@ impl Blobs {
     pub async fn receive<E: From<Error>>(&self, mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<Stored, E> {
         let mut upload = self.store.upload();
         let (mut size, mut unlooked) = (0_u64, 0_u64);
-        while let Some(chunk) = chunks.next().await {
+        while let Some(chunk) = upload.wait_for(chunks.next()).await.map_err(Error::of_disk)? {
             let chunk = chunk?;
             let length = chunk.len() as u64;
             size = size.saturating_add(length);

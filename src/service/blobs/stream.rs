@@ -1,8 +1,9 @@
 //! Streams a payload (a blob's content) to a client in chunks.
 //!
 //! 1. Memory does not grow with the payload. Each reader has one chunk in flight. Chunks start small and grow while the
-//!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. So many slow
-//!    readers take little memory.
+//!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. Chunks from
+//!    this node's disk share [`BUDGET`] until they are sent. A reader that finds it used up gets a small chunk, so many
+//!    slow readers take little memory.
 //! 2. Data in the page cache is read on the HTTP worker thread. Data that has to come from a disk is read on the
 //!    blocking thread pool.
 //! 3. If a payload has not been read since startup, the blocking pool verifies its bytes before they are sent. If the
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use gossip_cdn_runtime::peers::Relay;
 use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_if_cached};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 
 use super::buffers::Buffer;
@@ -28,8 +30,25 @@ use super::open::Wanted;
 const FIRST_CHUNK: u64 = 64 << 10;
 /// The largest chunk from a disk: each one costs a turn on the blocking pool.
 const MAX_CHUNK: u64 = 1 << 20;
-/// The largest chunk from memory: together with the framework's copy it stays in the processor's caches.
+/// The largest chunk from memory: it stays in the processor's caches.
 pub(super) const AT_ONCE: usize = 128 << 10;
+/// The chunk of a reader that gets nothing of [`BUDGET`]. actix-web would copy a smaller one into a buffer of this size.
+const SMALL_CHUNK: u64 = 32 << 10;
+
+/// The memory for larger chunks that are not sent yet, in bytes. A guess: 256 readers at full speed from the page cache.
+static BUDGET: Semaphore = Semaphore::const_new(32 << 20);
+
+/// A chunk that counts against a budget until it is dropped.
+struct Counted {
+    bytes: Bytes,
+    _permit: SemaphorePermit<'static>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
 
 /// Where bytes come from.
 #[derive(Clone)]
@@ -46,6 +65,17 @@ pub(super) enum Source {
     Elsewhere(Relay),
 }
 
+impl Source {
+    /// Whether each chunk is read from this node's disk. Small chunks from elsewhere would each cost a round trip.
+    fn is_on_disk(&self) -> bool {
+        match self {
+            Self::File(_) | Self::Arriving(_) => true,
+            Self::Unread(reading, _) => !reading.is_from_remote(),
+            Self::Memory(_) | Self::Elsewhere(_) => false,
+        }
+    }
+}
+
 struct Reader {
     source: Source,
     offset: u64,
@@ -60,12 +90,28 @@ pub(super) fn read(source: Source, part: Range<u64>) -> impl Stream<Item = io::R
         if reader.offset >= reader.end {
             return Ok(None);
         }
-        let chunk = reader.next().await?;
+        let chunk = reader.next_within(&BUDGET).await?;
         Ok(Some((chunk, reader)))
     })
 }
 
 impl Reader {
+    /// The next chunk. It is a small one if `budget` has no room for a larger one.
+    async fn next_within(&mut self, budget: &'static Semaphore) -> io::Result<Bytes> {
+        let length = self.chunk.min(self.end - self.offset);
+        if length <= SMALL_CHUNK || !self.source.is_on_disk() {
+            return self.next().await;
+        }
+        let Ok(mut permit) = budget.try_acquire_many(u32::try_from(length).map_err(io::Error::other)?) else {
+            self.chunk = SMALL_CHUNK;
+            return self.next().await;
+        };
+        let bytes = self.next().await?;
+        // A chunk from the page cache may be shorter than what was asked for.
+        drop(permit.split(permit.num_permits().saturating_sub(bytes.len())));
+        Ok(Bytes::from_owner(Counted { bytes, _permit: permit }))
+    }
+
     async fn next(&mut self) -> io::Result<Bytes> {
         let bytes = loop {
             let (file, readable) = match &mut self.source {
@@ -157,6 +203,17 @@ mod tests {
         assert_eq!(chunks[0].len(), 64 << 10);
         assert!(chunks.iter().any(|chunk| chunk.len() >= AT_ONCE));
         assert!(chunks.iter().all(|chunk| (1..=1 << 20).contains(&chunk.len())));
+    }
+
+    #[tokio::test]
+    async fn chunks_are_small_while_unsent_ones_use_up_the_budget() {
+        static TIGHT: Semaphore = Semaphore::const_new(64 << 10);
+        let (file, bytes) = file(1 << 20);
+        let mut reader = Reader { source: Source::File(file), offset: 0, end: 1 << 20, chunk: FIRST_CHUNK };
+        let (unsent, small) = (reader.next_within(&TIGHT).await.unwrap(), reader.next_within(&TIGHT).await.unwrap());
+        assert!(unsent == bytes[..64 << 10] && small == bytes[64 << 10..96 << 10]);
+        drop(unsent);
+        assert_eq!(reader.next_within(&TIGHT).await.unwrap().len(), 64 << 10);
     }
 
     #[cfg(target_os = "linux")]

@@ -13,6 +13,29 @@ fn part(disposition: &str, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+fn among_many_stalled_uploads_others_are_stored_or_refused_and_the_stalled_ones_can_finish() {
+    let (node, bytes) = (Node::alone(), noise(300_000, 1));
+    let (burst, rest) = bytes.split_at(200_000);
+    let begin = |n| {
+        let mut stream = TcpStream::connect(node.server.authority()).unwrap();
+        write!(stream, "PUT /stalled/{n} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: 300000\r\n\r\n").unwrap();
+        stream.write_all(burst).unwrap();
+        stream
+    };
+    let stalled: Vec<_> = (0..40).map(begin).collect();
+    let large = noise(3 << 20, 2);
+    assert!(node.get(&node.upload("large", &large)).body == large);
+    assert_eq!(node.put_with("/stalled/0", &[("content-digest", "sha-256=nonsense")], &bytes).status, 400);
+    for (n, mut stream) in stalled.into_iter().enumerate() {
+        let mut answer = String::new();
+        stream.write_all(rest).unwrap();
+        stream.read_to_string(&mut answer).unwrap();
+        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+        assert!(node.get(&format!("/stalled/{n}")).body == bytes);
+    }
+}
+
+#[test]
 fn a_form_stores_one_blob_for_each_file_and_ignores_other_fields() {
     let node = Node::alone();
     let large = noise(300_000, 1);

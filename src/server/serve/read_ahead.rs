@@ -1,0 +1,115 @@
+//! Limits how far a connection reads ahead of its request's handler, while many request bodies are open.
+//!
+//! actix-web reads whatever a client has sent, into buffers of several hundred KiB, and keeps its read buffer as long as
+//! the connection. That makes a few uploads fast, but hundreds of them take too much memory.
+//!
+//! 1. While more than [`FEW_BODIES`] bodies are open in this process, a connection reads [`WINDOW`] bytes at a time. The
+//!    rest waits in the socket, so TCP slows the client down.
+//! 2. If its own body is open, it continues when the handler has taken those bytes and waits for more. Otherwise it
+//!    continues at once, after actix-web has parsed them.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+
+/// Up to this many open bodies, connections read without a limit. A guess: the parts that three S3 clients send at once.
+const FEW_BODIES: usize = 32;
+/// The bytes that a connection reads at a time beyond that.
+const WINDOW: usize = 32 << 10;
+
+/// The number of [`OpenBody`] values.
+static OPEN_BODIES: AtomicUsize = AtomicUsize::new(0);
+
+/// How far one connection has read ahead.
+#[derive(Default)]
+pub(crate) struct ReadAhead {
+    /// The bytes read in the current window.
+    bytes: Cell<usize>,
+    has_open_body: Cell<bool>,
+    /// Wakes the connection, if it waits for the handler.
+    paused: Cell<Option<Waker>>,
+}
+
+impl ReadAhead {
+    /// The most bytes that the connection may read now; `None` if there is no limit.
+    pub(super) fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
+        if OPEN_BODIES.load(Ordering::Relaxed) <= FEW_BODIES {
+            return Poll::Ready(None);
+        }
+        if self.bytes.get() < WINDOW {
+            return Poll::Ready(Some(WINDOW - self.bytes.get()));
+        }
+        self.paused.set(Some(context.waker().clone()));
+        if !self.has_open_body.get() {
+            self.resume();
+        }
+        Poll::Pending
+    }
+
+    /// Counts bytes that were read within a limit.
+    pub(super) fn on_read(&self, bytes: usize) {
+        self.bytes.update(|before| before + bytes);
+    }
+
+    /// Marks the body of the current request as open, until the result is dropped.
+    pub(crate) fn open_body(self: &Rc<Self>) -> OpenBody {
+        OPEN_BODIES.fetch_add(1, Ordering::Relaxed);
+        self.has_open_body.set(true);
+        OpenBody(Rc::clone(self))
+    }
+
+    /// Stops waiting for the handler.
+    pub(super) fn close_body(&self) {
+        self.has_open_body.set(false);
+        self.resume();
+    }
+
+    fn resume(&self) {
+        self.bytes.set(0);
+        if let Some(waker) = self.paused.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// A request body that a handler is reading.
+pub(crate) struct OpenBody(Rc<ReadAhead>);
+
+impl OpenBody {
+    /// Lets the connection continue, because the handler has taken everything that was read.
+    pub(crate) fn on_drained(&self) {
+        self.0.resume();
+    }
+}
+
+impl Drop for OpenBody {
+    fn drop(&mut self) {
+        OPEN_BODIES.fetch_sub(1, Ordering::Relaxed);
+        self.0.close_body();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn among_many_bodies_a_connection_reads_one_window_ahead_of_its_handler() {
+        let _crowd: Vec<_> = (0..=FEW_BODIES).map(|_| Rc::<ReadAhead>::default().open_body()).collect();
+        let connection = Rc::<ReadAhead>::default();
+        let limit = || connection.poll_limit(&Context::from_waker(Waker::noop()));
+        connection.on_read(WINDOW);
+        assert_eq!([limit(), limit()], [Poll::Pending, Poll::Ready(Some(WINDOW))], "without a body it only yields");
+        let body = connection.open_body();
+        connection.on_read(WINDOW - 1);
+        assert_eq!(limit(), Poll::Ready(Some(1)));
+        connection.on_read(1);
+        assert_eq!([limit(), limit()], [Poll::Pending; 2]);
+        body.on_drained();
+        assert_eq!(limit(), Poll::Ready(Some(WINDOW)));
+        connection.on_read(WINDOW);
+        drop(body);
+        assert_eq!(limit(), Poll::Ready(Some(WINDOW)));
+    }
+}
