@@ -14,7 +14,7 @@ const CRATES: &[&[&str]] =
 const CLIENT_CRATES: &[&str] = &["server", "schema", "protocol"];
 /// The top-level modules of the protocol core, from top to bottom. A module may use its own layer and lower layers.
 const CORE_MODULES: &[&[&str]] =
-    &[&["node"], &["cas"], &["placement"], &["sync"], &["membership"], &["io", "wire", "store"], &["history"], &["model"], &["planted"]];
+    &[&["node"], &["writes"], &["placement"], &["sync"], &["membership"], &["io", "wire", "store"], &["history"], &["model"], &["planted"]];
 
 /// Words that standard terms have replaced, and the folder in which each is retired. `_` separates two words.
 const RETIRED: &[(&str, &str)] = &[
@@ -107,13 +107,13 @@ fn node_is_implemented_in_one_place(files: &Files) -> Vec<String> {
     outside.filter(|(_, code)| code.lines().any(implements_node)).map(|(path, _)| format!("{path}: `impl Node` belongs in node/")).collect()
 }
 
-/// `Placement` and `Cas` own their state: all their fields are private.
+/// `Placement` and `Writes` own their state: all their fields are private.
 fn state_machines_hide_their_fields(files: &Files) -> Vec<String> {
     let hides = |name: &str| {
         let fields = |code: String| Some(code.split_once(&format!("struct {name} {{"))?.1.split_once('}')?.0.to_owned());
         product(files, "src/protocol/").find_map(|(_, code)| fields(code)).is_some_and(|fields| !words(&fields).contains(&"pub"))
     };
-    let exposed = ["Placement", "Cas"].into_iter().filter(|name| !hides(name));
+    let exposed = ["Placement", "Writes"].into_iter().filter(|name| !hides(name));
     exposed.map(|name| format!("{name} must be a struct of the core with only private fields")).collect()
 }
 
@@ -287,10 +287,12 @@ mod tests {
     fn a_use_of_a_higher_module_of_the_core_is_found_however_it_is_written() {
         let root = ("src/protocol/lib.rs", "\npub use node::{Config, Node};\npub use model::ids::BlobId;");
         let check = |code| count(core_layers, &[root, ("src/protocol/sync/merge.rs", code)]);
-        for code in ["use crate::cas::Cas;", "use crate::{io::{A, B}, Node};", "super::super::node::run();", "f(crate::Config::new())"] {
+        for code in
+            ["use crate::writes::Writes;", "use crate::{io::{A, B}, Node};", "super::super::node::run();", "f(crate::Config::new())"]
+        {
             assert_eq!(check(code), 1, "{code}");
         }
-        assert_eq!(check("use crate::{BlobId, wire::{self, placement}};\nuse super::cas;\n/// See [`crate::Node`]."), 0);
+        assert_eq!(check("use crate::{BlobId, wire::{self, placement}};\nuse super::writes;\n/// See [`crate::Node`]."), 0);
         assert_eq!(count(core_layers, &[("src/protocol/misc.rs", "")]), 1);
     }
 
@@ -310,14 +312,14 @@ mod tests {
     #[test]
     fn methods_of_the_node_outside_its_folder_are_found() {
         let check = |path| count(node_is_implemented_in_one_place, &[(path, "impl<S: Store> Node<S> {}")]);
-        assert_eq!(["src/protocol/cas.rs", "src/protocol/node.rs", "src/protocol/node/cas.rs"].map(check), [1, 0, 0]);
+        assert_eq!(["src/protocol/writes.rs", "src/protocol/node.rs", "src/protocol/node/writes.rs"].map(check), [1, 0, 0]);
     }
 
     #[test]
     fn a_visible_field_of_a_state_machine_is_found() {
         let placement = ("src/protocol/placement.rs", "pub struct Placement { queue: Queue }");
-        let check = |code| count(state_machines_hide_their_fields, &[placement, ("src/protocol/cas.rs", code)]);
-        assert_eq!(["pub struct Cas { a: u8 }", "pub struct Cas { a: u8, pub(crate) b: u8 }", ""].map(check), [0, 1, 1]);
+        let check = |code| count(state_machines_hide_their_fields, &[placement, ("src/protocol/writes.rs", code)]);
+        assert_eq!(["pub struct Writes { a: u8 }", "pub struct Writes { a: u8, pub(crate) b: u8 }", ""].map(check), [0, 1, 1]);
     }
 
     #[test]

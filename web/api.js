@@ -83,6 +83,12 @@ export const ask = (path, options = {}) => send(path, options, key);
 
 export const read = async (path, options) => (await ask(path, options)).json();
 
+/** Like `read`, for a path with a query. If the node cannot confirm that it is up to date, resolves to what it knows, with `stale` set. */
+export const readOrStale = (path) => read(path).catch(async (error) => {
+  if (error.status !== 503) throw error;
+  return { ...await read(`${path}&stale`), stale: true };
+});
+
 /** Throws if this node has other bytes for a blob than the page shows. A conditional write would need a majority. */
 async function unchanged(blob) {
   // A HEAD request would not do, because its response has no body that could say why a key was refused.

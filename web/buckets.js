@@ -1,6 +1,6 @@
 // The bucket browser: lists the buckets or the contents of a folder, with thumbnails for images.
 
-import { ask, isLocked, read } from './api.js';
+import { ask, isLocked, readOrStale } from './api.js';
 import { confirmed, copyButton, h, keepFocus, show, toast } from './dom.js';
 import { escaped, isOfKey, size, tame } from './format.js';
 import { calmly, follow, inTurn } from './live.js';
@@ -35,13 +35,14 @@ export function bucketsView(place) {
     try {
       const pages = [];
       for (let after = ''; after !== null && pages.length < wanted; after = pages.at(-1).next) {
-        pages.push(await read(`/-/buckets${name ? `/${encodeURIComponent(name)}` : ''}?${new URLSearchParams({ prefix, delimiter: '/', after, limit: PAGE })}`));
+        pages.push(await readOrStale(`/-/buckets${name ? `/${encodeURIComponent(name)}` : ''}?${new URLSearchParams({ prefix, delimiter: '/', after, limit: PAGE })}`));
       }
       if (drawn === JSON.stringify(pages)) return;
       drawn = JSON.stringify(pages);
       const all = (field) => pages.flatMap((page) => page[field]);
       const parts = name ? [actions(pages[0].bucket, prefix, all('objects'), load), folder(pages[0].bucket, prefix, all('folders'), all('objects'), tiles)] : list(all('buckets'));
-      keepFocus(body, () => show(body, parts));
+      const warning = pages.some((page) => page.stale) ? h('p', { className: 'warning', role: 'status' }, texts.stale) : null;
+      keepFocus(body, () => show(body, warning, parts));
       more.hidden = pages.at(-1).next === null;
     } catch (error) {
       drawn = null;
@@ -51,7 +52,7 @@ export function bucketsView(place) {
 
   load();
   const soon = calmly(load, 1000);
-  return places('read').length ? follow('/events', { record: ({ id }) => { if (isOfKey(id)) soon(); } }, soon) : () => {};
+  return places('read').length ? follow('/events', { record: ({ id }) => { if (isOfKey(id)) soon(); }, member: soon }, soon) : () => {};
 }
 
 /** The address of a folder in this page. */
@@ -90,7 +91,8 @@ function list(buckets) {
 }
 
 const actions = (bucket, prefix, objects, done) => h('div', { className: 'row actions', 'data-id': '/' },
-  links(bucket, prefix, objects), may('admin', bucket.name) ? settings(bucket, done) : null, readers(bucket, prefix));
+  links(bucket, prefix, objects), may('admin', bucket.name) ? settings(bucket, done) : null, readers(bucket, prefix),
+  bucket.consistency === 'eventual' ? h('span', { className: 'chip' }, texts.eventual) : null);
 
 /** The buttons that pass a folder on, open it and download it. Its plain link is offered only if that opens without a key. */
 function links(bucket, prefix, objects) {

@@ -8,7 +8,7 @@ import { general } from './texts.js';
 /** Why something failed, in words. */
 export function why(error) {
   if (error instanceof Unreachable) return general.unreachable;
-  if (error instanceof Refused) return error.message;
+  if (error instanceof Refused) return error.kind.endsWith(':undecided') ? general.undecided : error.message;
   return error.message || general.wrong;
 }
 

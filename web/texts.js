@@ -18,6 +18,7 @@ export const general = {
   cancel: 'Cancel', close: 'Close',
   changed: 'This file was replaced or deleted after the page loaded it. Reload the page.',
   exposed: 'This node is open and reachable from other machines: anybody who can reach it can read, upload and delete. For a private server, start a node with a root key and a new data folder.',
+  undecided: 'the node could not confirm the change in time. It may still take effect, so check before you try again.',
   wrong: 'Something went wrong',
 };
 
@@ -87,6 +88,8 @@ export const buckets = {
   publishTitle: (name) => `Make ${name} public?`, publishText: 'Everybody who knows the address of a file in this bucket can then read it without a key.', publishYes: 'Make it public',
   list: 'Allow listing', unlist: 'Forbid listing',
   listTitle: (name) => `Let everybody list ${name}?`, listText: 'Everybody can then see the names of all public files in this bucket, and download them as a zip.', listYes: 'Allow it',
+  eventual: 'eventually consistent',
+  stale: 'This node cannot confirm that this list is up to date, usually because most of the voting nodes are unreachable. Changes and private downloads may fail. Run “gossip-cdn doctor” to find the cause.',
   unreadable: 'This key cannot list this folder.', noneOfKey: 'This key has access to no existing bucket.',
 };
 

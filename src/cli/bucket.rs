@@ -1,4 +1,4 @@
-//! The `bucket` command: lists, creates and removes buckets, makes them public or private, and sets their quotas.
+//! The `bucket` command: lists, creates and removes buckets, and changes their settings.
 
 use std::str::FromStr;
 
@@ -9,11 +9,14 @@ use gossip_cdn_schema::keys::{escaped, is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use serde_json::Value;
 
-use super::client::{Client, with_query};
+use super::client::{Client, Staleness, with_query};
 use super::error::{CommandError, Tally};
 use super::list::{PAGE, size_of};
 use super::screen::{Screen, bytes, entries, printable, table, text_of};
 use super::{Connection, Outcome};
+
+/// The consistency modes of a bucket.
+const MODES: [&str; 2] = ["strong", "eventual"];
 
 /// Arguments of `bucket`.
 #[derive(Debug, Args)]
@@ -36,6 +39,8 @@ enum BucketCommand {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
+        staleness: Staleness,
+        #[command(flatten)]
         connection: Connection,
     },
     /// Create a private bucket; prints its link
@@ -43,6 +48,9 @@ enum BucketCommand {
         /// Bucket name: 3 to 63 lowercase letters, digits, hyphens and dots
         #[arg(value_parser = name)]
         bucket: String,
+        /// Consistency mode; see `gossip-cdn bucket consistency --help` [default: strong]
+        #[arg(long, value_name = "MODE", value_parser = MODES)]
+        consistency: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -76,6 +84,21 @@ enum BucketCommand {
         /// Only stop anyone from listing the bucket's public files; they stay readable
         #[arg(long)]
         list: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Show or change the consistency mode of a bucket; prints the mode
+    ///
+    /// In a strong bucket, every read sees every acknowledged write, and requests fail while the node cannot reach a
+    /// majority of the voting nodes. An eventual bucket also works at a node that is cut off, but reads may be outdated,
+    /// and concurrent writes conflict. Only an empty bucket can become strong.
+    Consistency {
+        /// Bucket name
+        #[arg(value_parser = name)]
+        bucket: String,
+        /// The new mode
+        #[arg(value_parser = MODES)]
+        mode: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -166,17 +189,26 @@ impl Pages {
 
 pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
     match arguments.command {
-        BucketCommand::Ls { folder, recursive, json, connection } => {
+        BucketCommand::Ls { folder, recursive, json, staleness, connection } => {
             let mut pages = folder.map_or_else(|| Pages::of("/-/buckets", String::new(), true), |folder| folder.pages(recursive));
-            let client = connection.client().await?;
+            let client = connection.client().await?.reading(staleness);
             while let Some(page) = pages.next(&client).await? {
                 screen.raw(&if json { format!("{page}\n") } else { rows(&client, &page).await? })?;
             }
         }
-        BucketCommand::Make { bucket, connection } => screen.line(&text_of(&make(&connection.client().await?, &bucket).await?, "url"))?,
+        BucketCommand::Make { bucket: name, consistency, connection } => {
+            let bucket = make(&connection.client().await?, &name, consistency.clone()).await?;
+            if let Some(wanted) = consistency.filter(|wanted| bucket["consistency"] != **wanted) {
+                let mode = text_of(&bucket, "consistency");
+                return Err(CommandError::Conflict(format!(
+                    "the bucket is {mode}; `gossip-cdn bucket consistency {name} {wanted}` changes that"
+                )));
+            }
+            screen.line(&text_of(&bucket, "url"))?;
+        }
         BucketCommand::Rm { target, recursive, connection } => remove(&connection.client().await?, &target, recursive).await?,
         BucketCommand::Public { target, list, connection } => {
-            let bucket = configure(&connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
+            let bucket = configure(screen, &connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
             screen.line(&(text_of(&bucket, "url") + &escaped(&target.prefix())))?;
         }
         BucketCommand::Private { target, list, connection } => {
@@ -184,26 +216,45 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
                 return Err(CommandError::Usage("--list applies to a whole bucket: leave out the prefix".into()));
             }
             let client = connection.admin().await?;
-            configure(&client, &target, (!list).then_some(false), list.then_some(false)).await?;
+            configure(screen, &client, &target, (!list).then_some(false), list.then_some(false)).await?;
             if !client.is_locked().await? {
                 screen.note("this node is open, so anyone who can reach it can still read and list the bucket");
             }
         }
+        BucketCommand::Consistency { bucket, mode, connection } => {
+            screen.line(&text_of(&show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?, "consistency"))?;
+        }
         BucketCommand::Quota { bucket, bytes, objects, connection } => {
-            let path = format!("/-/buckets/{bucket}");
-            let bucket = if bytes.is_none() && objects.is_none() {
-                connection.client().await?.json::<Value>(&format!("{path}?limit=1")).await?["bucket"].take()
-            } else {
-                connection
-                    .admin()
-                    .await?
-                    .change(Method::PATCH, &with_query(&path, &[("max_bytes", bytes), ("max_objects", objects)]))
-                    .await?
-            };
+            let bucket = show_or_change(screen, connection, &bucket, &[("max_bytes", bytes), ("max_objects", objects)]).await?;
             screen.line(&usage(&bucket).join(", "))?;
         }
     }
     Ok(Tally::default())
+}
+
+/// Changes the settings that have a value, if there are any. Returns the bucket's description.
+async fn show_or_change(
+    screen: &Screen,
+    connection: Connection,
+    bucket: &str,
+    settings: &[(&str, Option<String>)],
+) -> Result<Value, CommandError> {
+    if settings.iter().any(|(_, value)| value.is_some()) {
+        return change(screen, &connection.admin().await?, bucket, settings).await;
+    }
+    Ok(connection.client().await?.json::<Value>(&format!("/-/buckets/{bucket}?limit=1")).await?["bucket"].take())
+}
+
+/// Changes settings, and names the members that do not know of that yet. Returns the bucket's description.
+async fn change(screen: &Screen, client: &Client, bucket: &str, settings: &[(&str, Option<String>)]) -> Result<Value, CommandError> {
+    let changed = client.change(Method::PATCH, &with_query(&format!("/-/buckets/{bucket}"), settings)).await?;
+    let members = client.json::<Value>("/members").await.unwrap_or_default();
+    let is_down = |member: &&Value| ["suspect", "dead", "left"].iter().any(|state| member["state"] == *state);
+    let down = Vec::from_iter(entries(&members, "members").filter(is_down).map(|member| text_of(member, "address")));
+    if !down.is_empty() {
+        screen.note(&format!("these nodes are down or cut off, and use the old settings until they are back: {}", down.join(", ")));
+    }
+    Ok(changed)
 }
 
 /// The size of a bucket and its number of objects, each with its quota. Both are empty if the node does not show them.
@@ -230,7 +281,7 @@ async fn rows(client: &Client, page: &Value) -> Result<String, CommandError> {
     let is_locked = page["buckets"].is_array() && client.is_locked().await?;
     let buckets = entries(page, "buckets").map(|bucket| {
         let [size, objects] = usage(bucket);
-        vec![text_of(bucket, "created"), size, objects, readers(bucket, is_locked), text_of(bucket, "name")]
+        vec![text_of(bucket, "created"), size, objects, text_of(bucket, "consistency"), readers(bucket, is_locked), text_of(bucket, "name")]
     });
     let folders = entries(page, "folders").filter_map(Value::as_str).map(|folder| vec![String::new(), "folder".into(), printable(folder)]);
     let objects = entries(page, "objects").map(|object| vec![text_of(object, "created"), size_of(object), text_of(object, "key")]);
@@ -238,12 +289,13 @@ async fn rows(client: &Client, page: &Value) -> Result<String, CommandError> {
 }
 
 /// Makes a bucket unless it is there, and returns its description.
-pub(super) async fn make(client: &Client, bucket: &str) -> Result<Value, CommandError> {
-    client.change(Method::PUT, &format!("/-/buckets/{bucket}")).await
+pub(super) async fn make(client: &Client, bucket: &str, consistency: Option<String>) -> Result<Value, CommandError> {
+    client.change(Method::PUT, &with_query(&format!("/-/buckets/{bucket}"), &[("consistency", consistency)])).await
 }
 
 /// Changes who may read under the prefix `target.key`, and who may list the bucket. Returns the bucket's description.
 pub(super) async fn configure(
+    screen: &Screen,
     client: &Client,
     target: &KeyRef,
     public: Option<bool>,
@@ -251,7 +303,7 @@ pub(super) async fn configure(
 ) -> Result<Value, CommandError> {
     let [public, listable] = [public, listable].map(|value| value.map(|value| value.to_string()));
     let query = [("prefix", Some(target.prefix())), ("public", public), ("listable", listable)];
-    client.change(Method::PATCH, &with_query(&format!("/-/buckets/{}", target.bucket), &query)).await
+    change(screen, client, &target.bucket, &query).await
 }
 
 /// Whether a bucket's description says that anyone may read under a prefix.
@@ -260,7 +312,7 @@ pub(super) fn is_public(bucket: &Value, prefix: &str) -> bool {
 }
 
 async fn remove(client: &Client, target: &KeyRef, recursive: bool) -> Result<(), CommandError> {
-    let delete = async |path: String| client.success(client.write(Method::DELETE, &path).send()).await.map(drop);
+    let delete = async |path: String| client.perform(Method::DELETE, &path).await.map(drop);
     let (mut pages, mut was_folder) = (target.pages(true), false);
     while recursive && let Some(page) = pages.next(client).await? {
         for key in entries(&page, "objects").filter_map(|object| object["key"].as_str()) {

@@ -7,6 +7,8 @@
 //!    time.
 //! 4. The key is sent only to the command's own node, never to the host in a link. An admin key is sent only after the
 //!    node has proved its TLS key, and no key is sent over plain HTTP to a public address: see [`connector`].
+//! 5. A change that is answered with 503 has changed nothing, so it is sent again. One whose outcome the node does not
+//!    know (504) is never sent again, because it may still take effect.
 
 use std::fmt::Debug;
 use std::rc::Rc;
@@ -19,6 +21,7 @@ use awc::error::SendRequestError;
 use awc::http::{Method, StatusCode, Uri, header};
 use awc::{ClientRequest, ClientResponse, Connector, SendClientRequest};
 use bytes::{Bytes, BytesMut};
+use clap::Args;
 use futures_util::StreamExt;
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::{clock, tls};
@@ -45,6 +48,17 @@ const JSON_MAX: usize = 64 << 20;
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Longest wait that a node may ask for with `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Most attempts at a change while the node is unavailable. They outlast the election of a new coordinator.
+const CHANGE_ATTEMPTS: usize = 4;
+
+/// Whether a command that reads from buckets accepts an outdated answer.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct Staleness {
+    /// Read buckets as the node knows them, without asking other nodes. This works without a majority, but may miss
+    /// recent changes
+    #[arg(long)]
+    stale: bool,
+}
 
 /// A client of one node; it belongs to the thread of its actix system.
 #[derive(Clone)]
@@ -58,6 +72,7 @@ pub(crate) struct Client {
     pub(crate) admin_key_problem: Option<String>,
     /// The query of a shared link, which goes with every read.
     share: Option<String>,
+    staleness: Staleness,
     /// How long the head of an answer may take.
     pub(crate) time_limit: Duration,
 }
@@ -77,7 +92,8 @@ impl Client {
     /// A client without a key.
     pub(crate) fn new(node: NodeUrl) -> Self {
         let http = built(Connector::new().rustls_0_23(tls::trusted_here()));
-        Self { http, node, key: None, channel: Channel::Any, admin_key_problem: None, share: None, time_limit: HEAD }
+        let staleness = Staleness::default();
+        Self { http, node, key: None, channel: Channel::Any, admin_key_problem: None, share: None, staleness, time_limit: HEAD }
     }
 
     /// Sends the key with every request, over connections that are safe for it.
@@ -99,6 +115,11 @@ impl Client {
     /// Sends the key with every request. The caller has made sure that this client's connections are safe for it.
     pub(crate) fn sending(self, key: Key) -> Self {
         Self { key: Some(key), ..self }
+    }
+
+    /// The same client, whose reads accept outdated answers or not.
+    pub(crate) fn reading(self, staleness: Staleness) -> Self {
+        Self { staleness, ..self }
     }
 
     /// A client of that node. If it is another one, it gets no key.
@@ -131,11 +152,11 @@ impl Client {
             BlobName::Key { node, path } => (node, path),
         };
         let client = self.at(node);
-        let answer = client.answer(client.write(Method::HEAD, path).send()).await?;
+        let answer = client.answer(client.read(path).method(Method::HEAD).send()).await?;
         let Some(id) = answer.headers().get("blob").and_then(|id| id.to_str().ok()) else {
-            if matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            if matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE) {
                 // Only the response to a GET says why.
-                client.success(client.write(Method::GET, path).send()).await?;
+                client.success(client.read(path).send()).await?;
             }
             return Err(CommandError::of_status(answer.status(), format!("{node}{path} did not return a file: {}", answer.status())));
         };
@@ -144,8 +165,9 @@ impl Client {
 
     /// A request that reads, with the key and the token of a shared link.
     pub(crate) fn read(&self, path: &str) -> ClientRequest {
-        let joint = if path.contains('?') { '&' } else { '?' };
-        self.write(Method::GET, &self.share.as_ref().map_or_else(|| path.to_owned(), |share| format!("{path}{joint}{share}")))
+        let parameters = self.share.as_deref().into_iter().chain(self.staleness.stale.then_some("stale"));
+        let add = |path: String, parameter| format!("{path}{}{parameter}", if path.contains('?') { '&' } else { '?' });
+        self.write(Method::GET, &parameters.fold(path.to_owned(), add))
     }
 
     /// A request with the key.
@@ -188,6 +210,14 @@ impl Client {
             return CommandError::Failed(format!("the request was redirected to {elsewhere}; set --node to that server's base URL"));
         }
         let body = collect(response).await.unwrap_or_default();
+        // A proxy also answers reads with 504, but not with a problem in JSON.
+        if status == StatusCode::GATEWAY_TIMEOUT && serde_json::from_slice::<Value>(&body).is_ok_and(|problem| problem["status"] == 504) {
+            return CommandError::Undecided(format!(
+                "{} could not confirm the change in time, and it may still take effect; check the result before you rely on it, and \
+                 see `gossip-cdn doctor` for the cause",
+                self.node
+            ));
+        }
         self.error_of(status, explain(status, &body))
     }
 
@@ -211,9 +241,23 @@ impl Client {
         self.parse(&collect(self.success(request.send()).await?).await?)
     }
 
-    /// Sends a request without a body that changes something, and returns the JSON of the response.
+    /// Sends a request without a body that changes something, and waits for a successful answer. Tries again while the
+    /// node is unavailable.
+    pub(crate) async fn perform(&self, method: Method, path: &str) -> Result<ClientResponse, CommandError> {
+        let mut attempts = 1..CHANGE_ATTEMPTS;
+        loop {
+            let response = self.answer(self.write(method.clone(), path).send_body("")).await?;
+            match busy(&response).filter(|_| response.status() == StatusCode::SERVICE_UNAVAILABLE && attempts.next().is_some()) {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None if response.status().is_success() => return Ok(response),
+                None => return Err(self.refusal(response).await),
+            }
+        }
+    }
+
+    /// Like [`Self::perform`], and returns the JSON of the response.
     pub(crate) async fn change(&self, method: Method, path: &str) -> Result<Value, CommandError> {
-        self.parse(&collect(self.success(self.write(method, path).send_body("")).await?).await?)
+        self.parse(&collect(self.perform(method, path).await?).await?)
     }
 
     /// Reads the body of an answer as JSON.
@@ -267,7 +311,7 @@ pub(crate) async fn collect(mut response: ClientResponse) -> Result<Bytes, Comma
 }
 
 /// The text of the problem in the body, or the bare status if there is none.
-fn explain(status: StatusCode, body: &[u8]) -> String {
+pub(crate) fn explain(status: StatusCode, body: &[u8]) -> String {
     let problem: Value = serde_json::from_slice(body).unwrap_or_default();
     let said = problem["detail"].as_str().or(problem["title"].as_str());
     said.map_or_else(|| format!("the node answered {status}"), printable)

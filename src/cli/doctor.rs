@@ -3,6 +3,8 @@
 //! 1. Every check that finds a problem suggests a remedy.
 //! 2. A check that cannot get the information it needs reports unknown, which is neither a pass nor a failure.
 
+mod consensus;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -11,8 +13,9 @@ use clap::Args;
 use gossip_cdn_server::clock::Clock;
 use serde_json::{Value, json};
 
-use super::client::Client;
+use super::client::{Client, collect, explain};
 use super::error::{CommandError, Tally};
+use super::lost::Lost;
 use super::screen::{Screen, bytes, entries, printable, table};
 use super::{Connection, Outcome};
 
@@ -114,11 +117,12 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     }
     let placement: Value = client.json("/-/placement").await.unwrap_or_default();
     let known = client.json::<Value>("/members").await;
-    let mut findings = vec![version(status), disk(status), damage(status), copies(&placement)];
+    let mut findings = vec![version(status), disk(status), damage(status), copies(&placement), lost(client).await];
+    findings.extend(status.ok().and_then(damaged_records));
     findings.extend(object_store(&placement["object_store"]));
-    findings.extend([members(status, known.as_ref()), history(status, known.as_ref())]);
+    findings.extend([members(status, known.as_ref()), consensus::history(status, known.as_ref())]);
     findings.extend(bootstraps(status));
-    findings.extend([exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
+    findings.extend([consensus::two_voters, exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
     findings
 }
 
@@ -193,11 +197,17 @@ fn clocks(ours: Duration, theirs: Duration) -> Finding {
 }
 
 async fn ready(client: &Client) -> Finding {
-    let remedy = "check the node's log: its store may still be opening, or its disk may have failed";
-    match client.success(client.read("/readyz").send()).await {
-        Ok(_) => Finding::fine("ready", "the node is ready"),
-        Err(error) => Finding::fault("ready", error.to_string(), remedy),
+    let remedy = "see the other checks and the node's log: its disk may be full or have failed, or its network may refuse it";
+    let response = match client.answer(client.read("/readyz").send()).await {
+        Ok(response) if response.status().is_success() => return Finding::fine("ready", "the node is ready"),
+        Ok(response) => response,
+        Err(error) => return Finding::fault("ready", error.to_string(), remedy),
+    };
+    let (status, body) = (response.status(), collect(response).await.unwrap_or_default());
+    if client.parse::<Value>(&body).is_ok_and(|problem| problem["type"] == "urn:gossip-cdn:problem:catching-up") {
+        return Finding::warning("ready", explain(status, &body), "wait: the node becomes ready by itself");
     }
+    Finding::fault("ready", explain(status, &body), remedy)
 }
 
 fn version(status: Result<&Value, &CommandError>) -> Finding {
@@ -230,6 +240,37 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
         ),
         (None, _) => Finding::unknown("payloads", "the node does not report whether payloads are damaged"),
     }
+}
+
+/// Reports the records that the node removed at its start, because they were damaged.
+fn damaged_records(status: &Value) -> Option<Finding> {
+    let count = status["damage"]["records"].as_u64().filter(|count| *count > 0)?;
+    let detail = format!("{count} damaged records were removed when the node started");
+    Some(if status["live_members"] == 1 {
+        let remedy = "start another node of the network, restore a backup, or upload the missing files again; also check the disk";
+        Finding::fault("records", format!("{detail}, and no other node is running to replace them: blobs or objects are missing"), remedy)
+    } else {
+        let remedy = "check the disk that holds the node's data folder: it may be failing";
+        Finding::warning("records", format!("{detail}; the other nodes replace them"), remedy)
+    })
+}
+
+/// Whether every payload has a copy on a live node. Searches until the first loss, or until the time is over.
+async fn lost(client: &Client) -> Finding {
+    let (deadline, mut after) = (tokio::time::Instant::now() + TIMEOUT, None);
+    while tokio::time::Instant::now() < deadline {
+        match Lost::page(client, after).await {
+            Err(error) => return Finding::unknown("lost", error.to_string()),
+            Ok(page) if !page.blobs.is_empty() => {
+                let count = format!("{}{}", if page.next.is_some() { "at least " } else { "" }, page.blobs.len());
+                let detail = format!("blobs and objects without a copy on any live node: {count}");
+                return Finding::fault("lost", detail, format!("`gossip-cdn ls --lost` lists them; {}", page.remedy()));
+            }
+            Ok(Lost { next: None, .. }) => return Finding::fine("lost", "every blob and object has a copy on a live node"),
+            Ok(Lost { next, .. }) => after = next,
+        }
+    }
+    Finding::unknown("lost", "no loss was found, but the time did not suffice to check all blobs; `gossip-cdn ls --lost` checks all")
 }
 
 /// Whether the payloads of this node have their copies.
@@ -325,60 +366,6 @@ fn shared_address(found: &Value) -> Option<&str> {
     entries(found, "members").filter(lives).filter_map(|member| member["address"].as_str()).find(|address| !seen.insert(*address))
 }
 
-/// Whether messages reach all nodes.
-fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &CommandError>) -> Finding {
-    let (Ok(status), Ok(members)) = (status, members) else {
-        return Finding::unknown("messages", "cannot read the node's status or member list");
-    };
-    let (epoch, history) = (&status["epoch"], &status["history"]);
-    let (Some(delivered), Some(pending)) = (history["messages"].as_u64(), history["pending"].as_u64()) else {
-        return Finding::unknown("messages", "the node does not report its message history");
-    };
-    let detail = format!("{delivered} delivered, {pending} pending");
-    if epoch["history"].is_null() {
-        let remedy = "messages stay pending until the node joins a message history. A new network creates one within seconds; if \
-            it does not, start one node with --found";
-        return Finding::warning("messages", format!("{detail}: the node belongs to no message history"), remedy);
-    }
-    let forks: Vec<String> = entries(history, "forks").map(fork).collect();
-    if !forks.is_empty() {
-        let remedy = "a node violated the protocol, or a voter's folder was restored without --restored. Do not rely on the order \
-            of messages from that log position on; see \"When the history has forked\" in docs/running.md";
-        return Finding::fault("messages", format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
-    }
-    let votes = |member: &Value| entries(epoch, "voters").any(|voter| *voter == member["id"]);
-    let count = |state: &str| entries(members, "members").filter(|member| member["state"] == state && votes(member)).count();
-    let (all, alive, suspect) = (entries(epoch, "voters").count(), count("alive"), count("suspect"));
-    let detail = format!("{detail}; {alive} of {all} voters alive");
-    if alive + suspect <= all / 2 {
-        let remedy = "restart the voting nodes that are down: messages stay pending until a majority of the voters is \
-                      running. If their disks are lost, docs/running.md explains how to create a new message history";
-        Finding::fault("messages", detail, remedy)
-    } else if alive <= all / 2 {
-        Finding::unknown("messages", format!("{detail}, {suspect} suspected of being down: check again in half a minute"))
-    } else if let Some(other) = entries(history, "apart").next().and_then(Value::as_str) {
-        let remedy = "messages are not delivered between the two histories: run `gossip-cdn adopt-history ID` on the nodes of one \
-            history to move them to the other";
-        Finding::warning("messages", format!("{detail}; the node recently discovered nodes with another message history, {other}"), remedy)
-    } else if status["synchronised"] == false {
-        Finding::unknown("messages", format!("{detail}; the node is fetching the messages that it missed"))
-    } else if alive < all && alive <= all / 2 + 1 {
-        let remedy = "start the voters that are down. If one is permanently gone, run `gossip-cdn forget ID` so that it can be replaced";
-        Finding::warning("messages", format!("{detail}: if one more voter stops, messages can no longer be delivered"), remedy)
-    } else {
-        Finding::fine("messages", detail)
-    }
-}
-
-/// What the status knows about a fork, in words.
-fn fork(fork: &Value) -> String {
-    let slot = fork["slot"].as_u64().map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
-    let ballot = fork["ballot"].as_u64().zip(fork["coordinator"].as_str());
-    let ballot =
-        ballot.map(|(round, node)| format!(" (this node's messages came from coordinator {node}, in ballot {round})")).unwrap_or_default();
-    format!("node {} and this node have different messages in {slot}{ballot}", fork["node"].as_str().unwrap_or_default())
-}
-
 /// Whether the node is registered at its bootstrap nodes.
 fn bootstraps(status: Result<&Value, &CommandError>) -> Vec<Finding> {
     let Some(known) = status.ok().and_then(|status| status["bootstraps"].as_object()) else {
@@ -436,6 +423,14 @@ mod tests {
     }
 
     #[test]
+    fn a_removed_record_is_a_fault_unless_another_node_can_replace_it() {
+        let verdict = |records: u64, live: u64| {
+            damaged_records(&json!({"damage": {"records": records}, "live_members": live})).map(|finding| finding.verdict)
+        };
+        assert_eq!([verdict(0, 1), verdict(1, 2), verdict(1, 1)], [None, Some(Verdict::Warning), Some(Verdict::Fault)]);
+    }
+
+    #[test]
     fn a_bootstrap_node_is_judged_by_what_the_node_says() {
         let verdict = |registered: Value| bootstraps(Ok(&json!({"bootstraps": {"http://b": registered}})))[0].verdict;
         assert_eq!(
@@ -444,46 +439,6 @@ mod tests {
         );
         assert!(bootstraps(Ok(&json!({"bootstraps": {}}))).is_empty());
         assert_eq!(bootstraps(Ok(&json!({})))[0].verdict, Verdict::Unknown);
-    }
-
-    #[test]
-    fn a_fork_is_a_fault_that_names_node_slot_and_ballot() {
-        let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
-        let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
-        let finding = history(Ok(&status), Ok(&json!({})));
-        let said = "node a and this node have different messages in slot 7 (this node's messages came from coordinator c, in ballot 2); \
-             node b and this node have different messages in a slot";
-        assert!(finding.verdict == Verdict::Fault && finding.detail.ends_with(said), "{finding:?}");
-    }
-
-    #[test]
-    fn messages_that_wait_for_something_are_told() {
-        let [a, b, c, d] = [1, 2, 3, 4].map(|number| uuid::Builder::from_custom_bytes([number; 16]).into_uuid());
-        let member = |id, state| json!({"id": id, "state": state, "address": "http://a", "incarnation": 1});
-        let members = json!({"members": [member(a, "alive"), member(b, "alive"), member(c, "dead"), member(d, "suspect")]});
-        let judged = |id: Value, voters: &[uuid::Uuid], apart: &[&str], synchronised: bool| {
-            let status = json!({
-                "epoch": {"history": id, "voters": voters},
-                "history": {"messages": 7, "pending": 2, "apart": apart},
-                "synchronised": synchronised,
-            });
-            history(Ok(&status), Ok(&members))
-        };
-        for (finding, verdict) in [
-            (judged(json!("h"), &[a, b], &[], true), Verdict::Fine),
-            (judged(json!("h"), &[a, b, c], &[], true), Verdict::Warning),
-            (judged(json!("h"), &[a, b, c], &[], false), Verdict::Unknown),
-            (judged(json!("h"), &[a, b], &["g"], true), Verdict::Warning),
-            (judged(json!("h"), &[a, c], &["g"], true), Verdict::Fault),
-            (judged(json!("h"), &[a, d], &["g"], true), Verdict::Unknown),
-            (judged(json!("h"), &[a, c, d], &["g"], true), Verdict::Unknown),
-            (judged(json!("h"), &[c, d], &[], true), Verdict::Fault),
-            (judged(Value::Null, &[], &[], false), Verdict::Warning),
-            (history(Ok(&json!({})), Ok(&members)), Verdict::Unknown),
-        ] {
-            assert_eq!(finding.verdict, verdict, "{finding:?}");
-            assert_eq!(finding.remedy.is_some(), matches!(verdict, Verdict::Warning | Verdict::Fault), "{finding:?}");
-        }
     }
 
     #[test]

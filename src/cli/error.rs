@@ -8,6 +8,7 @@
 //! | 3 | not found, or deleted |
 //! | 4 | conflict: a precondition does not hold |
 //! | 5 | the node cannot be reached |
+//! | 6 | the outcome is unknown: the change may still take effect |
 
 use std::io;
 
@@ -35,6 +36,9 @@ pub(crate) enum CommandError {
     /// No node answered.
     #[error("{0}")]
     Unreachable(String),
+    /// The node does not know whether the change will take effect.
+    #[error("{0}")]
+    Undecided(String),
     /// Everything else.
     #[error("{0}")]
     Failed(String),
@@ -52,6 +56,7 @@ impl CommandError {
             Self::NotFound(_) => 3,
             Self::Conflict(_) => 4,
             Self::Unreachable(_) => 5,
+            Self::Undecided(_) => 6,
         }
     }
 

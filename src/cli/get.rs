@@ -23,7 +23,7 @@ use part::{Part, Pipe};
 use serde::Deserialize;
 
 use super::address::{BlobName, BlobRef};
-use super::client::Client;
+use super::client::{Client, Staleness};
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
@@ -47,6 +47,8 @@ pub struct GetArgs {
     /// Download from these nodes in parallel (comma-separated)
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     from: Vec<NodeUrl>,
+    #[command(flatten)]
+    staleness: Staleness,
     #[command(flatten)]
     connection: Connection,
 }
@@ -96,9 +98,9 @@ enum Destination {
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
-    let GetArgs { blobs, output, from, connection } = arguments;
+    let GetArgs { blobs, output, from, staleness, connection } = arguments;
     let destination = destination(output, blobs.len())?;
-    let client = connection.reader(&blobs, &from).await?;
+    let client = connection.reader(&blobs, &from).await?.reading(staleness);
     let mut tally = Tally::default();
     let get = async |name| {
         let blob = &client.resolve(name).await?;

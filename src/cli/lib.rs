@@ -9,6 +9,7 @@
 //! | `credentials`, `login`, `connector` | which key is sent, saved keys, and the connections that may carry a key |
 //! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists and buckets |
 //! | `network`, `doctor`, `placement`, `scrub` | members, diagnosis, replication settings, checking all payloads |
+//! | `lost`, `recover` | content without a live copy; recovery from a lost majority |
 //! | `owners`, `access_keys`, `shares` | invitations, expulsions, access keys and shared links |
 //! | `messages` | the message history |
 //! | `screen`, `error` | output, and exit codes |
@@ -24,11 +25,13 @@ mod error;
 mod get;
 mod list;
 mod login;
+mod lost;
 mod messages;
 mod network;
 mod owners;
 mod placement;
 mod put;
+mod recover;
 mod screen;
 mod scrub;
 mod shares;
@@ -59,13 +62,13 @@ pub enum ClientCommand {
                             gossip-cdn get 67e55044-10b1-426f-9247-bb680e5fe0c8 -o big.iso --from http://127.0.0.1:7701,http://127.0.0.1:7702"
     )]
     Get(get::GetArgs),
-    /// List blobs, except those in buckets
+    /// List blobs, except those in buckets; with --lost, list the blobs and objects that have no copy left
     #[command(alias = "list", after_help = "Example: gossip-cdn ls --name photo --all")]
     Ls(list::LsArgs),
     /// Delete blobs from all nodes
     #[command(alias = "delete", after_help = "Example: gossip-cdn rm 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     Rm(list::RmArgs),
-    /// List, create and remove buckets, make them public or private, and set their quotas
+    /// List, create and remove buckets, make them public or private, and set their quotas and consistency
     #[command(after_help = "Example: gossip-cdn bucket ls photos/2026\n         gossip-cdn bucket public photos")]
     Bucket(bucket::BucketArgs),
     /// List the current versions of a blob and explain which one is served
@@ -85,6 +88,12 @@ pub enum ClientCommand {
     /// Switch a node to another message history, for example after two networks were joined
     #[command(after_help = "Example: gossip-cdn adopt-history 67e55044-10b1-426f-9247-bb680e5fe0c8")]
     AdoptHistory(messages::AdoptArgs),
+    /// Let the remaining nodes go on after a majority of the voting nodes is lost for good
+    ///
+    /// The live nodes merge what they know, and become the voters of a new history. Writes that only the lost nodes knew
+    /// may be lost. Prints the blobs and objects whose content is on no live node.
+    #[command(after_help = "Example: gossip-cdn recover --node http://127.0.0.1:7702 --yes")]
+    Recover(recover::RecoverArgs),
     /// Show the status of a node
     #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
     Status(network::StatusArgs),
@@ -148,6 +157,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Say(arguments) => messages::say(&screen, arguments).await,
         ClientCommand::History(arguments) => messages::history(&screen, arguments).await,
         ClientCommand::AdoptHistory(arguments) => messages::adopt(&screen, arguments).await,
+        ClientCommand::Recover(arguments) => recover::run(&screen, arguments).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Members(arguments) => network::members(&screen, arguments).await,
         ClientCommand::Forget(arguments) => network::forget(&screen, arguments).await,

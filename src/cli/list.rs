@@ -8,10 +8,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::address::BlobName;
-use super::client::{Client, with_query};
+use super::client::{Client, Staleness, with_query};
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, bytes, entries, printable, table, text_of};
-use super::{Connection, Outcome};
+use super::{Connection, Outcome, lost};
 
 /// Blobs requested at a time with `--all`: the most that a node gives.
 pub(super) const PAGE: u32 = 1000;
@@ -28,6 +28,9 @@ pub struct LsArgs {
     /// List deleted blobs instead, newest first
     #[arg(long, conflicts_with_all = ["name", "order"])]
     deleted: bool,
+    /// List all blobs and bucket objects whose content is on no live node; with --json, one page per line
+    #[arg(long, conflicts_with_all = ["name", "order", "deleted", "limit", "after"])]
+    lost: bool,
     /// Maximum number of blobs to list; a node returns up to 1000 per page
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
@@ -64,6 +67,8 @@ pub struct BlobArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    staleness: Staleness,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -75,11 +80,14 @@ struct BlobPage {
 }
 
 pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
-    let LsArgs { order, name, deleted, limit, mut after, all, json, connection } = arguments;
+    let LsArgs { order, name, deleted, lost, limit, mut after, all, json, connection } = arguments;
     if name.is_some() && order.as_ref().is_some_and(|order| order != "name") {
         return Err(CommandError::Usage("--name always sorts by name: omit --order".into()));
     }
     let client = connection.client().await?;
+    if lost {
+        return lost::print(screen, &client, json).await.map(|_| Tally::default());
+    }
     let order = order.unwrap_or_else(|| if name.is_some() { "name" } else { "newest" }.into());
     let limit = if all { Some(PAGE) } else { limit };
     let mut printed = 0;
@@ -96,7 +104,7 @@ pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
             ("copies", (!json).then(|| "true".into())),
         ];
         let page: BlobPage = client.json(&with_query("/blobs", &query)).await?;
-        screen.raw(&if json { json_entries(&page, printed > 0) } else { rows(&page) })?;
+        screen.raw(&if json { json_entries(&page, printed > 0) } else { rows(&page.blobs) })?;
         printed += page.blobs.len();
         // If the cursor does not move, this loop would never end.
         let moved = page.next != after;
@@ -123,13 +131,13 @@ fn json_entries(page: &BlobPage, continued: bool) -> String {
     format!("{comma}{}", entries.join(",\n"))
 }
 
-fn rows(page: &BlobPage) -> String {
+pub(super) fn rows(blobs: &[Value]) -> String {
     let copies = |count: u64| format!("{count} {}", if count == 1 { "copy" } else { "copies" });
     let copies = |blob: &Value| blob["copies"].as_u64().map(copies).unwrap_or_default();
     let row = |blob: &Value| {
         vec![text_of(blob, "id"), text_of(blob, "created"), size_of(blob), copies(blob), text_of(blob, "media_type"), name_of(blob)]
     };
-    table(&page.blobs.iter().map(row).collect::<Vec<_>>())
+    table(&blobs.iter().map(row).collect::<Vec<_>>())
 }
 
 /// The file name of a blob, or its bucket and key.
@@ -153,7 +161,7 @@ pub(crate) async fn rm(screen: &Screen, arguments: RmArgs) -> Outcome {
 pub(crate) async fn delete(screen: &Screen, client: &Client, folder: &str, ids: impl Iterator<Item = impl Display>) -> Outcome {
     let mut tally = Tally::default();
     for id in ids {
-        match client.success(client.write(Method::DELETE, &format!("{folder}/{id}")).send()).await {
+        match client.perform(Method::DELETE, &format!("{folder}/{id}")).await {
             Ok(_) => {}
             Err(error @ CommandError::Unreachable(_)) => return Err(error),
             Err(error) => {
@@ -166,8 +174,8 @@ pub(crate) async fn delete(screen: &Screen, client: &Client, folder: &str, ids: 
 }
 
 pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
-    let BlobArgs { blob, json, connection } = arguments;
-    let client = connection.reader(std::slice::from_ref(&blob), &[]).await?;
+    let BlobArgs { blob, json, staleness, connection } = arguments;
+    let client = connection.reader(std::slice::from_ref(&blob), &[]).await?.reading(staleness);
     let blob = client.resolve(&blob).await?;
     let listing: Value = client.of(&blob).json(&format!("/blobs/{}/versions", blob.id)).await?;
     if json {
@@ -184,8 +192,8 @@ pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
 }
 
 pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
-    let BlobArgs { blob, json, connection } = arguments;
-    let client = connection.reader(std::slice::from_ref(&blob), &[]).await?;
+    let BlobArgs { blob, json, staleness, connection } = arguments;
+    let client = connection.reader(std::slice::from_ref(&blob), &[]).await?.reading(staleness);
     let blob = client.resolve(&blob).await?;
     let found: Value = client.of(&blob).json(&format!("/blobs/{}/holders", blob.id)).await?;
     if json {
@@ -217,6 +225,6 @@ mod tests {
     #[test]
     fn deleted_blobs_have_rows_too() {
         let page: BlobPage = serde_json::from_str(r#"{"blobs": [{"id": "67e55044-10b1-426f-9247-bb680e5fe0c8"}], "next": null}"#).unwrap();
-        assert_eq!(rows(&page), "67e55044-10b1-426f-9247-bb680e5fe0c8\n");
+        assert_eq!(rows(&page.blobs), "67e55044-10b1-426f-9247-bb680e5fe0c8\n");
     }
 }

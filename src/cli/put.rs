@@ -288,6 +288,7 @@ async fn upload_one(
     bar.finish_and_clear();
     outcome.map_err(|error| match (&source.path, error) {
         (Some(path), CommandError::Failed(text)) => CommandError::Failed(format!("{}: {text}", path.display())),
+        (Some(path), CommandError::Undecided(text)) => CommandError::Undecided(format!("{}: {text}", path.display())),
         (_, error) => error,
     })
 }

@@ -118,8 +118,10 @@ pub struct NodeConfig {
     pub lan: Option<SocketAddrV4>,
     /// Whether to found a message history, if the node belongs to none.
     pub found: bool,
-    /// Most nodes that vote on messages.
+    /// Most nodes that vote on the order of writes and messages.
     pub voters: usize,
+    /// Whether this node may become a voter.
+    pub votes: bool,
     /// Host names that requests may use, besides IP addresses, `localhost` and the advertised name.
     pub hosts: Vec<String>,
     /// The buckets that have host names of their own, by these names in lower case.
@@ -221,6 +223,7 @@ impl NodeConfig {
             lan,
             found: flags.found || file.found || closed,
             voters: within("--voters", flags.voters.or(file.voters).unwrap_or(MAX_VOTERS), 1, MAX_VOTERS)?,
+            votes: !(flags.no_vote || file.no_vote),
             hosts,
             sites,
             allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
@@ -545,13 +548,13 @@ mod tests {
     fn every_key_of_the_file_is_a_flag() {
         let toml = "listen = \"127.0.0.1:1\"\ndata = \"d\"\nbootstrap = [\"http://b:1/\"]\nno_bootstrap = false\nadvertise = \"http://a:1\"\npublic_url = \"https://p\"\n\
                     cluster = \"c\"\nclosed = true\ntls_cert = \"c\"\ntls_key = \"k\"\nlan = true\nfound = true\nvoters = 3\nhost = [\"h\"]\nallow_origin = [\"https://o\"]\nmax_blob = 1\nmax_uploads = 1\nmax_connections = 16\nfailed_logins = 0\ntrusted_proxy = [\"::1\"]\nclient_idle = 5\nclient_rate = 0\nreserve = 0\nscrub_interval = \"7d\"\nscrub_rate = \"1MiB\"\ncache = \"1MiB\"\n\
-                    workers = 1\nlog_format = \"pretty\"\nlog = \"warn\"\n";
+                    no_vote = true\nworkers = 1\nlog_format = \"pretty\"\nlog = \"warn\"\n";
         let config = with_file(toml, "").unwrap();
         assert_eq!(config.bootstrap, ["http://b:1"]);
         assert_eq!(config.reserve, Reserve::Bytes(0));
         assert_eq!(config.scrub, Pace { interval: Some(Duration::from_secs(7 * 24 * 3600)), rate: 1 << 20 });
         assert_eq!(config.client_timeout, ClientTimeout { idle: Duration::from_secs(5), rate: 0 });
-        assert!(config.lan.is_some());
+        assert!(config.lan.is_some() && !config.votes);
         let keys: Vec<_> = toml.lines().filter_map(|line| line.split(' ').next()).collect();
         let command = Cli::command();
         let flags: Vec<_> = command.get_arguments().map(|argument| argument.get_id().as_str()).collect();

@@ -5,11 +5,13 @@
 //! each checkpoint, and the log has a thread of its own.
 //!
 //! A graceful shutdown has these steps, in order. Event streams are closed. Requests that are waiting for other nodes,
-//! for example for more copies, get their response. The server stops accepting connections. Requests in flight finish,
-//! and then pending commits finish. The core tells other nodes that this node is leaving. Finally, the store is closed.
+//! for example for more copies, get their response; ordered writes under way get two seconds to finish. The server
+//! stops accepting connections. Requests in flight finish, and then pending commits finish. The core tells other nodes
+//! that this node is leaving. Finally, the store is closed.
 
 pub mod acme;
 mod address;
+mod archive;
 pub mod config;
 mod demo;
 mod enrolment;
@@ -273,10 +275,14 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
         found: config.found || config.key.is_some() && credentials.is_some_and(|credentials| credentials.entrances.is_empty()),
         standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
         voters: config.voters,
+        votes: config.votes,
+        retention: Default::default(),
         credentials: store.identity().credentials(),
     };
     let read = store.clone();
     let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
+    let (archived, folder, joined) = (store.clone(), dir.clone(), handle.joined());
+    spawn_on(&arbiters[0].handle(), move || archive::run(archived, folder, joined));
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
@@ -381,7 +387,7 @@ async fn run_driver(
         };
         // The receiver is gone only if the start was given up.
         drop(ready.send(Ok(())));
-        driver.run().await;
+        Box::pin(driver.run()).await;
         drop(vital);
         // The receiver may be gone, because the node is stopping.
         end.send(()).ok();
@@ -485,6 +491,9 @@ fn wall() -> gossip_cdn_protocol::WallTime {
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_protocol::history::message::{Body, Channel};
+    use gossip_cdn_protocol::io::{Barrier, Say};
+
     use super::*;
 
     async fn ready(node: &RunningNode) -> u16 {
@@ -507,6 +516,28 @@ mod tests {
         let fault = tokio::time::timeout(Duration::from_secs(30), node.failed()).await.unwrap();
         assert!(fault.0.contains("writer"), "{fault}");
         assert_eq!(ready(&node).await, 503);
+        node.stop().await;
+    }
+
+    #[actix_web::test]
+    async fn a_node_that_leaves_its_history_saves_the_messages_to_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = node(dir.path()).await;
+        // A node that is alone founds its history for the first barrier.
+        node.driver.barrier(Barrier::Read).await.unwrap();
+        let (body, wait) = (Body::Text("hello".into()), Some(Duration::from_secs(60)));
+        node.driver.say(Say { channel: Channel::Ordered, media_type: "text/plain".into(), body, wait }).await.unwrap();
+        let left = node.driver.status().await.unwrap().history.founding.unwrap();
+        assert!(node.driver.recover().await.unwrap().succeeds(&left));
+        let path = dir.path().join(format!("messages-{}.jsonl", left.id));
+        let saved = async {
+            while !path.exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), saved).await.unwrap();
+        let line: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        assert_eq!((line["body"].as_str(), line["number"].as_u64()), (Some("hello"), Some(1)));
         node.stop().await;
     }
 

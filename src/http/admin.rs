@@ -1,12 +1,15 @@
-//! HTTP routes for operators: monitoring, membership, access keys, replica placement and integrity checks.
+//! HTTP routes for operators: monitoring, membership, access keys, replica placement, integrity checks and recovery.
 
 pub(crate) mod access_keys;
 pub(crate) mod admin_key;
 pub(crate) mod events;
 pub(crate) mod invitations;
+pub(crate) mod lost;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod network;
 pub(crate) mod placement;
+pub(crate) mod readiness;
+pub(crate) mod recovery;
 pub(crate) mod scrub;
 pub(crate) mod status;

@@ -3,7 +3,8 @@
 //! 1. [`admit`] runs before every route. It parses the path once, finds out who sent the request, and
 //!    charges it to that client's share of the requests in progress.
 //! 2. Every route declares the right that it needs with an extractor from [`may`], as its first argument. The extractor
-//!    authorizes the request before its body is read, and gives the route the parsed resource.
+//!    authorizes the request before its body is read, and gives the route the parsed resource. For a read it also
+//!    passes the barrier of a strong bucket.
 //! 3. The check fails closed. If a route succeeds although no extractor has authorized the request, [`finish`] replaces
 //!    the response with an error. A client without a key cannot reach any route that changes something.
 
@@ -11,6 +12,7 @@ pub(crate) mod may;
 mod watched;
 
 use std::borrow::Cow;
+use std::rc::Rc;
 
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
@@ -25,14 +27,16 @@ use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::request::{self, Action};
 use gossip_cdn_server::transport::Transport;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
+use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
 use self::may::Target as _;
 pub(crate) use self::watched::Watched;
+use crate::blobs::download::is_set;
 use crate::buckets::keys::KeyPath;
 use crate::errors::problem;
 
-/// The routes that other crates define, and that need no right: health checks and the description of the API.
+/// The routes that need no right, and do not declare that themselves: health checks and the description of the API.
 const OPEN: [&str; 3] = ["/healthz", "/openapi.json", "/readyz"];
 /// The same for the files of the web UI, and for the routes of other nodes, which authenticate with their TLS keys.
 const OPEN_BELOW: [&str; 2] = ["/-/assets/", "/gossip/"];
@@ -76,6 +80,26 @@ pub(crate) fn check(request: &HttpRequest, right: Right, resource: Resource<'_>)
         audit(request, if matches!(resource, Resource::OwnerKey) { Action::OwnerKey } else { Action::Admin });
     }
     service_of(request)?.authorize(&principal(request), right, resource).map(|exposure| allow(request, exposure))
+}
+
+/// Like [`check`], for a request whose answer depends on the stored state of the resource. Passes the read barrier
+/// that the request needs.
+pub(crate) async fn check_fresh(request: &HttpRequest, right: Right, resource: Resource<'_>) -> Result<(), Error> {
+    let exposure = service_of(request)?.authorize_fresh(&principal(request), &freshness(request), right, resource).await?;
+    allow(request, exposure);
+    Ok(())
+}
+
+/// How fresh the reads of a request that has passed [`admit`] must be.
+pub(crate) fn freshness(request: &HttpRequest) -> Rc<Freshness> {
+    if let Some(freshness) = request.extensions().get::<Rc<Freshness>>() {
+        return Rc::clone(freshness);
+    }
+    let mut parameters = request.query_string().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let is_stale = request.method().is_safe() && parameters.any(|(name, value)| name == "stale" && is_set(value));
+    let freshness = Rc::new(if is_stale { Freshness::stale() } else { Freshness::of(&principal(request)) });
+    request.extensions_mut().insert(Rc::clone(&freshness));
+    freshness
 }
 
 /// Records the request in the audit log.

@@ -7,7 +7,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::blobs::written;
-use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse, ObjectResponse};
+use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, Consistency, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
@@ -20,6 +20,7 @@ use serde::Deserialize;
 use crate::NO_STORE;
 use crate::auth;
 use crate::auth::may::{AnyKey, May, MayAdmin, MayCreate, MayDelete, MayRead, PartOfBucket, WholeBucket};
+use crate::blobs::download::StaleQuery;
 use crate::blobs::list::page_limit;
 use crate::errors::HttpError;
 use crate::links::origin_of;
@@ -56,10 +57,24 @@ pub(crate) struct BucketChange {
     max_bytes: Option<String>,
     /// The most objects that the bucket may hold. `none` removes this quota.
     max_objects: Option<String>,
+    /// The consistency mode. Only an empty bucket can become strong.
+    #[param(inline)]
+    consistency: Option<Consistency>,
+}
+
+/// The settings of a new bucket.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct NewBucket {
+    /// The consistency mode; strong by default. Like every setting, `eventual` needs the admin right.
+    #[param(inline)]
+    consistency: Option<Consistency>,
 }
 
 /// Lists the buckets.
-#[utoipa::path(tag = "buckets", params(NamesQuery), responses((status = 200, description = "A page of buckets", body = BucketsResponse)))]
+#[utoipa::path(tag = "buckets", params(NamesQuery, StaleQuery),
+    responses((status = 200, description = "A page of buckets", body = BucketsResponse),
+        (status = 503, description = "Too few voting nodes are reachable", content_type = "application/problem+json")))]
 #[get("/-/buckets")]
 pub(crate) async fn list_buckets(
     AnyKey(principal): AnyKey,
@@ -68,15 +83,16 @@ pub(crate) async fn list_buckets(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let limit = page_limit(query.limit)?;
-    let found = service.buckets_of(&principal, &query.prefix, &query.after, limit + 1)?;
+    let found = service.buckets_of(&principal, &auth::freshness(&request), (&query.prefix, &query.after, limit + 1)).await?;
     let next = (found.len() > limit).then(|| found[limit - 1].name.clone());
     let buckets = found.into_iter().take(limit).map(|bucket| shown(&request, &service, bucket)).collect::<Result<_, _>>()?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(BucketsResponse { buckets, next }))
 }
 
 /// Lists the keys of a bucket.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NamesQuery),
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NamesQuery, StaleQuery),
     responses((status = 200, description = "A page of keys", body = KeysResponse),
+        (status = 503, description = "The bucket is strong, and too few voting nodes are reachable", content_type = "application/problem+json"),
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
 #[get("/-/buckets/{bucket}")]
 pub(crate) async fn list_keys(
@@ -89,7 +105,8 @@ pub(crate) async fn list_keys(
     let NamesQuery { prefix, delimiter, after, limit } = &*query;
     auth::check(&request, Right::Read, Resource::Listing(service.buckets.owner, &name, prefix))?;
     let bucket = find(&request, &service, &name)?;
-    let page = service.buckets.keys(&name, KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? })?;
+    let query = KeyQuery { prefix, delimiter, after, limit: page_limit(*limit)? };
+    let page = service.buckets.keys(&auth::freshness(&request), &name, query).await?;
     let object = |ListedObject { key, stamp, hash, size, .. }| {
         let (id, created) = (service.buckets.id(&name, &key).to_string(), written(stamp, (service.wall)()));
         ObjectResponse { id, key, size, blake3: hash.to_string(), created }
@@ -99,23 +116,30 @@ pub(crate) async fn list_keys(
 }
 
 /// Creates a private bucket.
-#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
+#[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), NewBucket),
     responses((status = 201, description = "The bucket was created", body = BucketResponse),
         (status = 200, description = "The bucket already exists and is unchanged", body = BucketResponse)))]
 #[put("/-/buckets/{bucket}")]
 pub(crate) async fn make_bucket(
     May(PartOfBucket(name)): MayCreate<PartOfBucket>,
     request: HttpRequest,
+    query: Query<NewBucket>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let is_new = service.buckets.make(&auth::principal(&request), &name).await?;
+    check_mode(&service, query.consistency)?;
+    let is_eventual = query.consistency == Some(Consistency::Eventual);
+    if is_eventual {
+        auth::check(&request, Right::Admin, Resource::Bucket(&name))?;
+    }
+    let is_new = service.buckets.make(&auth::principal(&request), &name, |config| config.is_eventual = is_eventual).await?;
     Ok(if is_new { HttpResponse::Created() } else { HttpResponse::Ok() }.json(find(&request, &service, &name)?))
 }
 
 /// Changes the settings of a bucket, such as its quota and which objects are public.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name"), BucketChange),
     responses((status = 200, description = "The settings were saved", body = BucketResponse),
-        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json")))]
+        (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
+        (status = 409, description = "The bucket cannot become strong, because it is not empty", content_type = "application/problem+json")))]
 #[patch("/-/buckets/{bucket}")]
 pub(crate) async fn change_bucket(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
@@ -123,11 +147,12 @@ pub(crate) async fn change_bucket(
     change: Query<BucketChange>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
+    check_mode(&service, change.consistency)?;
     service.buckets.configure(&name, |config| change.apply(config)).await?;
     Ok(HttpResponse::Ok().json(find(&request, &service, &name)?))
 }
 
-/// Removes an empty bucket. If the bucket has a quota or is public, this also needs the admin right.
+/// Removes an empty bucket. If the bucket has a quota, or is public or eventual, this also needs the admin right.
 #[utoipa::path(tag = "buckets", params(("bucket" = String, Path, description = "The bucket's name")),
     responses((status = 204, description = "The bucket was removed"),
         (status = 404, description = "The bucket does not exist", content_type = "application/problem+json"),
@@ -166,8 +191,18 @@ impl BucketChange {
         if let Some(text) = &self.max_objects {
             config.max_objects = limit(text, text.parse().ok(), "max_objects must be a whole number, or none.")?;
         }
+        config.is_eventual = self.consistency.map_or(config.is_eventual, |mode| mode == Consistency::Eventual);
         Ok(())
     }
+}
+
+/// Refuses a mode that this node's buckets cannot have.
+fn check_mode(service: &Service, wanted: Option<Consistency>) -> Result<(), Error> {
+    if wanted == Some(Consistency::Strong) && !service.barriers.orders_buckets() {
+        let why = "This node belongs to a guest without a vote, whose buckets are always eventual. Ask the founder for a vote.";
+        return Err(Error::Conflict("no-vote", why.to_owned()));
+    }
+    Ok(())
 }
 
 /// The quota that a parameter sets. `number` is the parameter's `text`, if it could be parsed.
@@ -187,6 +222,7 @@ fn shown(request: &HttpRequest, service: &Service, bucket: Bucket) -> Result<Buc
         usage: may_see_usage.then(|| usage_of(service, &bucket)).transpose()?,
         url: origin_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
+        consistency: if service.barriers.is_strong(Resource::Bucket(&bucket.name))? { Consistency::Strong } else { Consistency::Eventual },
         public: bucket.config.is_public(""),
         listable: bucket.config.is_listable,
         public_prefixes: bucket.config.public.into_iter().filter(|prefix| !prefix.is_empty()).collect(),

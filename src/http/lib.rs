@@ -51,10 +51,13 @@ use tokio::time::Instant;
 use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
-use self::admin::{access_keys, admin_key, events, invitations, members, metrics, network, placement, scrub, status};
+use self::admin::{
+    access_keys, admin_key, events, invitations, lost, members, metrics, network, placement, readiness, recovery, scrub, status,
+};
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
 use self::buckets::objects;
+pub use self::messages::describe as describe_message;
 pub use self::site::Site;
 
 /// The state that only this API needs. All workers share it.
@@ -130,6 +133,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(scrub::scrub);
     routes.add(placement::placement);
     routes.add(placement::change_placement);
+    routes.add(lost::lost);
+    routes.add(recovery::recover);
     routes.add(events::events);
     routes.add(network::network);
     routes.add(members::members);
@@ -153,7 +158,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(messages::adopt);
     routes.add(metrics::metrics);
     routes.add(endpoints::healthz);
-    routes.add(endpoints::readyz);
+    routes.add(readiness::readyz);
     routes.add(endpoints::openapi);
     routes.add(buckets::list_buckets);
     routes.add(buckets::list_keys);

@@ -3,8 +3,8 @@
 //! Lists are paginated with a cursor, `<index>.<node id>`, which is a position in this node's delivery order. Nodes may
 //! deliver causal messages in different orders, so a cursor is not valid at other nodes.
 //!
-//! Conditional writes travel through the same log as internal messages. Clients never see these messages, because they
-//! contain object keys that may be private.
+//! The log of an older node may contain conditional writes as internal messages. Clients never see these messages,
+//! because they contain object keys that may be private.
 
 pub(crate) mod stream;
 
@@ -93,7 +93,8 @@ fn accepted(id: MessageId, delivered: bool, order: Option<Order>) -> AcceptedMes
     }
 }
 
-pub(crate) fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageResponse {
+/// A message as the API shows it. `place` is set once the node `me` has delivered it.
+pub fn describe(message: Message, place: Option<Place>, me: NodeId) -> MessageResponse {
     let (body, encoding) = match message.body {
         Body::Text(text) => (text, None),
         Body::Base64(bytes) => (STANDARD.encode(bytes), Some("base64")),

@@ -16,8 +16,8 @@ use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::NO_STORE;
-use crate::auth::audit;
 use crate::auth::may::AnyKey;
+use crate::auth::{audit, freshness};
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
@@ -55,7 +55,7 @@ pub(crate) async fn share(
     service.require_locked()?;
     let (shared, resource) = target(&service, &query)?;
     // What is public today may be private tomorrow, so the key itself must have the right.
-    if service.authorize(&principal, Right::Read, resource)? != Exposure::Private {
+    if service.authorize_fresh(&principal, &freshness(&request), Right::Read, resource).await? != Exposure::Private {
         return Err(Denial::Lacks(Right::Read).into());
     }
     let path = path_to(&service, &shared).await?;

@@ -62,8 +62,11 @@ pub(crate) async fn answer(
 }
 
 async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, policy: ContentPolicy) -> Result<HttpResponse, Error> {
-    if !has_object(service, path)? && has_folder(service, &path.with_key(format!("{}/", path.key)))? {
-        return Ok(add_slash(request));
+    if !has_object(service, path)? {
+        service.barriers.after_miss(&auth::freshness(request), path.resource()).await?;
+        if !has_object(service, path)? && has_folder(service, &path.with_key(format!("{}/", path.key)))? {
+            return Ok(add_slash(request));
+        }
     }
     let mut query: DownloadQuery = query_of(request);
     // Pages write `app.css?version=2` to get past caches.
@@ -74,18 +77,26 @@ async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, policy: 
 async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, policy: ContentPolicy) -> Result<HttpResponse, Error> {
     let (FolderQuery { zip, after }, index) = (query_of(request), path.with_key(format!("{}index.html", path.key)));
     let may_list = || auth::check(request, Right::Read, Resource::Listing(path.owner, &path.bucket, &path.key));
-    if !has_folder(service, path)? {
+    let look = || Ok::<_, Error>((has_folder(service, path)?, has_object(service, &index)?));
+    let (mut exists, mut has_index) = look()?;
+    let is_miss = !exists || !has_index && may_list().is_err();
+    if is_miss && service.barriers.after_miss(&auth::freshness(request), path.resource()).await? {
+        (exists, has_index) = look()?;
+    }
+    if !exists {
         Err(Error::UnknownBlob)
     } else if path.key.is_empty() && !request.path().ends_with('/') {
         Ok(add_slash(request))
     } else if zip.as_deref().is_some_and(is_set) {
-        may_list().and_then(|()| zip::answer(request, service, path))
-    } else if has_object(service, &index)? && auth::link_query(request).is_none() {
+        may_list()?;
+        zip::answer(request, service, path).await
+    } else if has_index && auth::link_query(request).is_none() {
         // With a shared link, the page's relative links would lack the token. Such a client gets the list instead.
         auth::check(request, Right::Read, index.resource())?;
         file(request, service, &index, policy).await
     } else {
-        may_list().and_then(|()| listing::answer(request, service, path, &after.unwrap_or_default()))
+        may_list()?;
+        listing::answer(request, service, path, &after.unwrap_or_default()).await
     }
 }
 
@@ -99,11 +110,14 @@ fn has_object(service: &Service, path: &KeyPath) -> Result<bool, Error> {
 }
 
 fn has_folder(service: &Service, path: &KeyPath) -> Result<bool, Error> {
-    let buckets = service.buckets.of(path.owner);
     if path.key.is_empty() {
-        return Ok(buckets.bucket(&path.bucket)?.is_some());
+        return Ok(service.buckets.of(path.owner).bucket(&path.bucket)?.is_some());
     }
-    Ok(!buckets.keys(&path.bucket, KeyQuery { prefix: &path.key, limit: 1, ..KeyQuery::default() })?.objects.is_empty())
+    Ok(!service
+        .store
+        .objects(path.owner, &path.bucket, KeyQuery { prefix: &path.key, limit: 1, ..KeyQuery::default() })?
+        .objects
+        .is_empty())
 }
 
 /// Sends the client to the folder. The address is relative, so no path such as `//example.org` leads to another host.

@@ -14,8 +14,8 @@
 //! | [`ordered`] | Multi-Paxos, with leader election |
 //! | [`replica`] | combines both channels with delivery, catch-up and reconfiguration |
 //!
-//! Each state machine can run on its own. There is no log compaction, truncation or retention limit: every node keeps
-//! the whole log.
+//! Each state machine can run on its own. Every node keeps all messages. The same slots also order the writes to strong
+//! buckets ([`outcome`]), and that part of the log is compacted ([`tail`]).
 //!
 //! [`message`] and [`epoch`] define the shared types, [`disk`] what a node stores, and [`rpc`] the calls between nodes.
 //! [`chain`] hashes the decided slots.
@@ -31,9 +31,11 @@ pub mod epoch;
 pub mod memory;
 pub mod message;
 pub mod ordered;
+pub mod outcome;
 pub(crate) mod reconfiguration;
 pub mod replica;
 pub mod rpc;
 mod send_queue;
 mod sending;
+pub mod tail;
 pub mod transaction;

@@ -3,32 +3,34 @@
 //! The core requests a call, a disk write (persist) or a download with an [`Output`] that has an id. The runtime later
 //! reports the result with an [`Input`] that has the same id.
 
+mod writes;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+pub use self::writes::{Barrier, RecoverError, Unavailable, Write, WriteError, Written};
 use crate::history::chain::Fork;
 use crate::history::conflict::Conflict;
 use crate::history::disk::{Founding, Order, Place};
 use crate::history::epoch::Epoch;
 use crate::history::message::{Body, Channel, MessageId};
+use crate::history::outcome::PinChange;
 use crate::history::replica::Full;
 use crate::history::transaction::Transaction;
 use crate::model::admission::{Expulsion, NotAdmitted};
 use crate::model::calls::{ClientCall, OwnCall, PeerCall, PersistId, Target, TransferId};
-use crate::model::condition::{Change, Condition, Decision, Subject};
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
 use crate::model::keeping::KeepingChange;
-use crate::model::layout::{Layout, LayoutChange, LayoutError, NoPlace};
+use crate::model::layout::{Layout, LayoutChange, LayoutError};
 use crate::model::member::{Member, MemberState};
 use crate::model::record::Record;
 use crate::model::summary::Root;
 use crate::model::time::WallTime;
-use crate::model::vector_clock::VectorClock;
-use crate::model::version::{Payload, VersionId};
+use crate::model::version::VersionId;
 use crate::store::Missing;
 use crate::wire::{Answer, Envelope, Heartbeat, Introduction, Join, Request};
 
@@ -165,8 +167,8 @@ pub struct Persist {
     pub ledger: Option<Ledger>,
     /// Changes of the message history, in this order.
     pub history: Vec<crate::history::disk::HistoryChange>,
-    /// Decisions about the conditional writes that these changes deliver.
-    pub decisions: Vec<(Subject, Decision)>,
+    /// Changes of the pins that keep the bytes of undecided writes, in this order.
+    pub pins: Vec<PinChange>,
     /// Nothing waits for this persist alone. It may go to the disk some milliseconds later, together with the next
     /// ones.
     pub may_wait: bool,
@@ -220,6 +222,11 @@ pub enum FetchError {
 pub enum Command {
     /// Write, delete or restore a blob.
     Write(Write),
+    /// Wait until this node's store has every ordered write that was acknowledged anywhere before now.
+    Barrier(Barrier),
+    /// Found the next timeline with the live trusted nodes, because a majority of the voters is lost for good. The
+    /// caller has checked that [`Barrier::Quorum`] fails.
+    Recover,
     /// Wait until the live members that this node trusts serve its record of the blob, for a second at most.
     MakeVisible(BlobId),
     /// Wait until this version, which is durable here, is durable on a second node too, if a live node would keep it.
@@ -313,32 +320,20 @@ pub enum AdoptError {
     Store(StoreError),
 }
 
-/// A write.
-#[derive(Debug, Clone)]
-pub struct Write {
-    /// The blob; if there is none, the core makes a new GUID.
-    pub blob: Option<BlobId>,
-    /// The change to the blob.
-    pub change: Change,
-    /// The precondition. If there is one, the history decides the write.
-    pub condition: Option<Condition>,
-    /// If set, the write is refused unless this node's record has exactly this clock. No other node is asked.
-    pub expected: Option<VectorClock>,
-    /// On how many nodes it must be durable before the reply; at least 1, this one.
-    pub copies: usize,
-    /// How long to wait for the others.
-    pub timeout: Duration,
-}
-
 /// Answers to clients.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// To [`Command::Write`].
     Write(Result<Written, WriteError>),
+    /// To [`Command::Barrier`]: [`Counters::early_versions`] when the barrier began.
+    Barrier(Result<u64, Unavailable>),
+    /// To [`Command::Recover`]: this node belongs to that new history, durably.
+    Recover(Result<Founding, RecoverError>),
     /// To [`Command::MakeVisible`]: whether all of these members have said so.
     Visible(bool),
-    /// To [`Command::Replicate`]: false if a live node would keep the version, but none has confirmed a copy in time.
-    Replicated(bool),
+    /// To [`Command::Replicate`]: on how many nodes the version is known to be durable; `None` if a live node would
+    /// keep it, but none has confirmed a copy in time.
+    Replicated(Option<usize>),
     /// To [`Command::Want`]: the payload is here durably, or no holder could be reached.
     Want(Result<(), NoHolder>),
     /// To [`Command::Holders`]; `None` if the blob has no payload.
@@ -366,58 +361,6 @@ pub enum Reply {
 /// No holder of a payload could be reached for now; the search goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoHolder;
-
-/// A write that is durable.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Written {
-    /// The blob.
-    pub blob: BlobId,
-    /// The version made.
-    pub version: VersionId,
-    /// Its payload; `None` if the write was a delete.
-    pub payload: Option<Payload>,
-    /// Whether a live winner was replaced.
-    pub replaced: bool,
-    /// On how many nodes it is known to be durable, this one included.
-    pub copies: usize,
-}
-
-/// Why a write failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WriteError {
-    /// The precondition does not hold. This is the winner's payload, if it has one.
-    Unexpected(Option<ContentHash>),
-    /// The blob to delete or restore was never written.
-    Unknown,
-    /// The blob to delete is deleted already, by that version.
-    Deleted(VersionId),
-    /// The version to restore is not live, or is a tombstone.
-    NoSuchVersion,
-    /// The bytes of the version to restore are not here yet. If the node wrote the version again now, perhaps no node
-    /// would keep them.
-    NotHere(ContentHash),
-    /// The bucket, key or headers break a rule, or do not belong to the GUID.
-    Object(crate::model::object::ObjectError),
-    /// The network has no place for the payload.
-    NoPlace(NoPlace),
-    /// The GUID names another owner.
-    OtherOwner,
-    /// Too many writes wait for the disk.
-    Busy,
-    /// No majority of the voters could be asked to decide the conditional write. It has changed nothing.
-    NoMajority,
-    /// The conditional write is in the history, but this node has not seen it decided. It may still succeed.
-    Undecided,
-    /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
-    StampsExhausted,
-    /// So many nodes wrote this blob that other nodes would reject a record that names them all
-    /// ([`crate::model::record::MAX_BYTES`]).
-    HistoryTooLong,
-    /// The node is giving up its key, because another node has it too. It does not have a new one yet.
-    KeyTaken,
-    /// The disk failed.
-    Store(StoreError),
-}
 
 /// Why a member was not forgotten.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -502,6 +445,20 @@ pub struct HistoryStatus {
     pub pending: usize,
     /// Whether this node has everything that a majority of the voters had.
     pub synchronised: bool,
+    /// Whether the records may lack ordered writes, until this node has compared them with another node's.
+    pub lacks_records: bool,
+    /// Whether it has looked in vain for a node that is complete. Only a recovery helps if none returns.
+    pub has_no_source: bool,
+    /// Whether a trusted node belongs to another history that takes precedence. Ordered requests are then refused.
+    pub is_superseded: bool,
+    /// Whether the disk has room to apply further slots.
+    pub has_room: bool,
+    /// The present period of ordered writes.
+    pub period: u64,
+    /// About how many bytes of the log of writes this node keeps.
+    pub tail_bytes: u64,
+    /// How many payloads this node keeps for writes that are not decided.
+    pub pins: usize,
     /// The transaction under way.
     pub transaction: Transaction,
     /// When the transaction entered its present state, by the current wall clock.
@@ -536,6 +493,15 @@ pub struct Counters {
     pub calls_failed: u64,
     /// Clients' writes, deletes included.
     pub writes: u64,
+    /// Rounds of questions to the voters, each for one or more reads.
+    pub barriers: u64,
+    /// Reads that passed no barrier in time.
+    pub barriers_failed: u64,
+    /// Ordered versions that gossip brought before their slot. While this stays the same, the records show the state
+    /// after one slot.
+    pub early_versions: u64,
+    /// Times that this node caught up by comparing all its records.
+    pub catch_ups: u64,
     /// Records received, by rumor or reconciliation.
     pub records_received: u64,
     /// Writes found concurrent with others.

@@ -38,16 +38,15 @@
 //! | layer | contents |
 //! |---|---|
 //! | [`node`] | dispatches inputs and connects the state machines |
-//! | [`cas`] | conditional writes: compare-and-swap on top of the ordered log |
+//! | [`writes`] | strong consistency: ordered writes, their pins, and read barriers |
 //! | [`placement`] | replication of payloads: transfers, acks, repair, handoff, quotas |
-//! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, read-after-write |
+//! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, catch-up, read-after-write |
 //! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys |
 //! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |
 //! | [`history`] | the message log: causal broadcast and Multi-Paxos |
 //! | [`model`] | plain values: ids, clocks, versions, records, members, access keys, the layout |
 //! | [`planted`] | deliberate bugs that the simulator must detect |
 
-pub mod cas;
 pub mod history;
 pub mod io;
 pub mod membership;
@@ -58,6 +57,7 @@ pub mod planted;
 pub mod store;
 pub mod sync;
 pub mod wire;
+pub mod writes;
 
 pub use io::{Command, Event, Input, Output, Persist, Reply};
 pub use model::error::StoreError;

@@ -29,6 +29,7 @@ pub mod lan;
 #[cfg(test)]
 mod laws;
 mod live;
+mod network;
 pub mod probing;
 mod retry;
 pub mod suspicion;
@@ -48,8 +49,6 @@ use self::live::Live;
 use self::retry::INITIAL_BACKOFF;
 use self::suspicion::{SHORTEST_SUSPICION, Suspected};
 use self::unproven::Unproven;
-use crate::history::reconfiguration::VOTER_GRACE;
-use crate::history::replica::Network;
 use crate::io::ForgetError;
 use crate::model::admission::{Credentials, Expulsion, Scope};
 use crate::model::calls::Target;
@@ -647,42 +646,6 @@ impl Membership {
             assert_eq!(self.absent.contains(id), tried, "a member must be retried if and only if it is down and its address is not reused");
         }
         assert_eq!(fingerprint, self.fingerprint, "the fingerprint must equal the sum of the members' hashes");
-    }
-}
-
-impl Network for Membership {
-    fn is_live(&self, node: NodeId) -> bool {
-        Self::is_live(self, node)
-    }
-
-    fn vacated_after(&self, node: NodeId) -> Option<Duration> {
-        if self.vacating.contains(&node) {
-            return Some(Duration::ZERO);
-        }
-        let member = self.member(node).filter(|member| member.state == MemberState::Forgotten)?;
-        // One that was expelled cannot come back.
-        Some(if member.is_expelled() { Duration::ZERO } else { VOTER_GRACE })
-    }
-
-    fn has_met(&self, node: NodeId) -> bool {
-        Self::has_met(self, node) && self.speaks_for_history(node)
-    }
-
-    fn account(&self, node: NodeId) -> NodeId {
-        Self::account(self, node)
-    }
-
-    fn few(&self, n: usize, rng: &mut ChaCha8Rng) -> Vec<NodeId> {
-        self.pick_some(n, &[], rng)
-    }
-
-    fn all(&self, most: usize) -> Option<Vec<NodeId>> {
-        (self.met_count() <= most).then(|| self.acquaintance.met().ids().collect())
-    }
-
-    /// As `live` chooses them.
-    fn next(&self, n: usize) -> Vec<NodeId> {
-        self.live.successors(self.me.id, n)
     }
 }
 

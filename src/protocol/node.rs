@@ -13,19 +13,21 @@
 //! 3. The node sends an ack only when both the record and its payload are durable.
 //! 4. Data from other nodes may be forwarded immediately.
 //! 5. The node's ordered messages are sent while the disk is still writing them. If a crash loses these messages, their
-//!    ids are not reused. A message that carries a conditional write is sent only when it is durable.
+//!    ids are not reused.
 
-mod cas;
 mod commands;
+mod guests;
 mod history;
 mod membership;
 mod peers;
 mod placement;
+mod recovery;
 mod sync;
 #[cfg(test)]
 mod tests;
 mod trust;
 mod work;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,12 +36,12 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use self::membership::ending;
-use crate::cas::Cas;
 use crate::history::conflict::Conflict;
 use crate::history::replica::{HistoryPurpose, Replica};
+use crate::history::tail::Retention;
 use crate::io::{
-    AdoptError, CallError, Command, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, Refusal, Reply,
-    SayError, WriteError, Written,
+    AdoptError, CallError, Command, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, RecoverError,
+    Refusal, Reply, SayError, Unavailable, WriteError, Written,
 };
 use crate::membership::Membership;
 use crate::membership::allowance::Allowances;
@@ -69,6 +71,7 @@ use crate::sync::rumors::RumorQueues;
 use crate::sync::snapshot::{Question, Snapshot};
 use crate::sync::visibility::Visibility;
 use crate::wire::{Envelope, VERSION};
+use crate::writes::{WritePurpose, Writes};
 
 /// Time between two exchanges that a node begins, jittered by a tenth.
 pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,10 +96,14 @@ pub struct Config {
     pub placement: PlacementConfig,
     /// Whether to found a message history if this node belongs to none.
     pub found: bool,
-    /// The operator named no bootstrap node. So this node may found a history when a conditional write needs one.
+    /// The operator named no bootstrap node. So this node may found a history when a request needs one.
     pub standalone: bool,
     /// Most nodes that vote on messages; up to [`crate::history::epoch::MAX_VOTERS`].
     pub voters: usize,
+    /// Whether this node seeks a vote. A machine that is often asleep should not.
+    pub votes: bool,
+    /// How much of the log of ordered writes this node keeps.
+    pub retention: Retention,
     /// This node's place in a closed network; `None` in an open one.
     pub credentials: Option<Credentials>,
 }
@@ -113,6 +120,8 @@ impl Config {
             found: false,
             standalone: false,
             voters: crate::history::epoch::MAX_VOTERS,
+            votes: true,
+            retention: Retention::default(),
             credentials: None,
         }
     }
@@ -144,6 +153,10 @@ enum Purpose {
     Holds(NodeId, ClientCall),
     Placement(NodeId, crate::placement::PlacementPurpose),
     History(NodeId, HistoryPurpose),
+    Write(NodeId, WritePurpose),
+    /// For the catch-up with that number.
+    CatchUp(NodeId, u64),
+    Freeze(NodeId),
     Introduction(String, Option<ClientCall>),
     /// The second direct call of a probe.
     Probe(NodeId),
@@ -212,7 +225,11 @@ pub struct Node<S> {
     history_clients: HistoryClients,
     /// See [`Config::standalone`].
     standalone: bool,
-    cas: Cas,
+    /// See [`Config::votes`].
+    votes: bool,
+    started: Instant,
+    writes: Writes,
+    repair: recovery::Repair,
     visibility: Visibility,
     /// The oldest first.
     visibility_waits: Vec<sync::VisibilityWait>,
@@ -293,7 +310,7 @@ impl<S: Store> Node<S> {
         let (own, mut members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == me.id);
         members.retain(|member| config.credentials.is_none() == member.proof.is_none());
         Ok(Self {
-            history: Replica::new(me.id, config.voters, store.history(), now.instant)?,
+            history: Replica::new(me.id, config.voters, store.history(), now.instant)?.with(config.votes, config.retention),
             history_clients: HistoryClients::new(
                 config.found && me.may_vote(),
                 config.bootstraps.is_empty() && introduced.is_empty(),
@@ -301,7 +318,10 @@ impl<S: Store> Node<S> {
             ),
             // With fewer voters, two founders could each be a majority of their own.
             standalone: config.standalone && config.voters >= 3,
-            cas: Cas::default(),
+            votes: config.votes,
+            started: now.instant,
+            writes: Writes::new(store.pins()?, me.id, now.instant),
+            repair: recovery::Repair::default(),
             visibility: Visibility::default(),
             visibility_waits: vec![],
             unanswered: vec![],
@@ -416,7 +436,8 @@ impl<S: Store> Node<S> {
         let timers = [
             self.history.deadline(),
             self.history_clients.deadline(),
-            self.cas.deadline(),
+            self.writes.deadline(),
+            self.repair_deadline(),
             self.visibility.deadline(),
             self.visibility_waits.first().map(|wait| wait.until),
             self.membership.deadline(),
@@ -471,7 +492,7 @@ impl<S: Store> Node<S> {
         }
         self.records.on_persisted(persist_id, &after.keys);
         self.on_history_persisted(now, persist_id, out)?;
-        self.with_cas(now, out, |cas, cx| cas.on_persisted(cx, persist_id))?;
+        self.writes.on_persisted(persist_id);
         self.answer_visibility_waits(&after.keys, out)?;
         out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
         out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
@@ -506,7 +527,9 @@ impl<S: Store> Node<S> {
 
     /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
     fn end(&mut self, error: StoreError, told: Output, out: &mut Outbox) {
-        self.history_clients.stop(&error, matches!(told, Output::IdentityTaken(_)), out);
+        let is_key_taken = matches!(told, Output::IdentityTaken(_));
+        self.history_clients.stop(&error, is_key_taken, out);
+        self.stop_writes(&if is_key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) }, out);
         for (persist_id, after) in std::mem::take(&mut self.after) {
             after.fail(&error, out);
             self.placement.on_persist_failed(persist_id, out);
@@ -519,7 +542,6 @@ impl<S: Store> Node<S> {
         for (call, ..) in std::mem::take(&mut self.expelling) {
             out.push(Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone())))));
         }
-        self.cas.abandon(out);
         self.end_waits(out);
         for (call, search) in std::mem::take(&mut self.searches) {
             out.push(Output::Reply(call, Reply::Holders(Some(search.found))));
@@ -532,7 +554,7 @@ impl<S: Store> Node<S> {
     /// a payload learn that there is no holder.
     fn end_waits(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
-        self.cas.stop(out);
+        self.stop_writes(&WriteError::Unavailable(Unavailable::Stopping), out);
         self.end_visibility_waits(Instant(u64::MAX), out);
         self.placement.stop(out);
         self.end_copy_waits(Instant(u64::MAX), out);
@@ -623,8 +645,10 @@ fn refuse(error: &StoreError, key_taken: bool, input: Input, cluster: &str, out:
     };
     let reply = match command {
         Command::Write(_) => Reply::Write(Err(if key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) })),
+        Command::Barrier(_) => Reply::Barrier(Err(Unavailable::Stopping)),
+        Command::Recover => Reply::Recover(Err(RecoverError::Interrupted)),
         Command::MakeVisible(_) => Reply::Visible(false),
-        Command::Replicate(..) => Reply::Replicated(false),
+        Command::Replicate(..) => Reply::Replicated(None),
         Command::Want(_) => Reply::Want(Err(NoHolder)),
         Command::Holders(_) => Reply::Holders(None),
         Command::Count(_) => Reply::Count(None),

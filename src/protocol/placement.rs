@@ -34,6 +34,7 @@ use self::handoff::Handoff;
 use self::repair_queue::RepairQueue;
 use self::replica_count::ReplicaCount;
 use self::second_copy::SecondCopies;
+pub(crate) use self::second_copy::SecondNode;
 use self::transfer::Transfers;
 use crate::io::{Outbox, Output, Persist, Reply};
 use crate::membership::Membership;
@@ -316,6 +317,13 @@ impl Placement {
         }
         pending.changed.into_iter().for_each(|hash| self.repair_queue.note(hash, cx.now.instant));
         Ok(())
+    }
+
+    /// An upload or a pin may have turned a cached copy into a kept one, although no new version names it.
+    pub(crate) fn reconsider(&mut self, hash: ContentHash, now: Instant) {
+        if self.copies.is_some() {
+            self.repair_queue.note(hash, now);
+        }
     }
 
     /// A persist of the node will never be on disk.

@@ -110,20 +110,66 @@ bugs! {
     GuestCountedTwice = "guest-counted-twice",
     /// A node asks for a payload only with the sizes that it remembers.
     FirstSizeKept = "first-size-kept",
-    /// A conditional write succeeds whenever the record of its node allowed it.
-    JudgedAlone = "judged-alone",
-    /// The decisions about conditional writes are not saved with the places of their messages.
-    DecisionNotSaved = "decision-not-saved",
-    /// Each attempt of a request is decided anew.
-    RequestForgotten = "request-forgotten",
-    /// Stamps decide between a conditional write and a concurrent plain one.
+    /// Stamps decide between an ordered write and a concurrent plain one.
     HistoryOutranked = "history-outranked",
-    /// A conditional write leaves its node before the disk has its bytes.
-    ProposedEarly = "proposed-early",
-    /// A guest's conditional write of another owner's blob counts.
+    /// A guest's request to write another owner's blob counts.
     ProposerUnchecked = "proposer-unchecked",
-    /// A conditional write counts without a check of its signatures.
+    /// A version from a guest's coordinator counts without a check of its writer's signature.
     SealUnchecked = "seal-unchecked",
+    /// A write is requested while only one disk has its bytes.
+    OneCopy = "one-copy",
+    /// A pin ends after some time, whatever the log says.
+    PinByTimer = "pin-by-timer",
+    /// A node says that it holds a pin before its disk has it.
+    PinNotDurable = "pin-not-durable",
+    /// The coordinator judges requests of any period.
+    NoExpiry = "no-expiry",
+    /// Each attempt of a request is judged again.
+    NoNames = "no-names",
+    /// The coordinator judges a request without the earlier outcomes of the same slot.
+    BatchUnseen = "batch-unseen",
+    /// The stamp of an ordered write depends on the coordinator's time alone.
+    StampOfClock = "stamp-of-clock",
+    /// The coordinator refuses its own clients' requests without a slot.
+    RefusalUnlogged = "refusal-unlogged",
+    /// A voter merges the versions of a batch that it has only accepted.
+    MergeAtAccept = "merge-at-accept",
+    /// A write succeeds although its bucket was removed.
+    PutIntoRemovedBucket = "put-into-removed-bucket",
+    /// A node without room applies a slot without its versions.
+    FullSkips = "full-skips",
+    /// A slot counts as applied before the disk has it.
+    AppliedBeforeDurable = "applied-before-durable",
+    /// A read passes no barrier.
+    NoBarrier = "no-barrier",
+    /// A voter answers a barrier with its last decided slot, and not with its last accepted one.
+    BarrierDecided = "barrier-decided",
+    /// A read joins a barrier that began before it.
+    BarrierJoined = "barrier-joined",
+    /// A barrier passes although the voters have changed meanwhile.
+    BarrierOldEpoch = "barrier-old-epoch",
+    /// A voter answers barriers while it is silent after a start.
+    SilentVoterAnswers = "silent-voter-answers",
+    /// A learner counts itself among the voters of a barrier.
+    LearnerCountsItself = "learner-counts-itself",
+    /// A list shows versions that gossip brought before their slot.
+    ListAhead = "list-ahead",
+    /// The tail is cut within the present period.
+    CutEarly = "cut-early",
+    /// A catch-up counts although records were dropped.
+    IncompleteCounts = "incomplete-counts",
+    /// A catch-up counts for all slots that are decided at its end.
+    SlotAtEnd = "slot-at-end",
+    /// Stamps decide between concurrent versions of two timelines.
+    TimelineUnranked = "timeline-unranked",
+    /// A node goes on in its history although it knows of a later timeline.
+    TimelineUnfenced = "timeline-unfenced",
+    /// A recovery merges accepted batches for slots that a survivor has applied.
+    RecoveryMergesLostBatch = "recovery-merges-lost-batch",
+    /// A bucket whose settings are unknown counts as eventual.
+    UnknownBucketEventual = "unknown-bucket-eventual",
+    /// A request that names a key by its GUID is handled locally.
+    GuidBypassesMode = "guid-bypasses-mode",
     /// A node says that it serves a record before its store has it.
     VisibleEarly = "visible-early",
     /// A client can write any payload under the GUID of a key.

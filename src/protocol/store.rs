@@ -8,7 +8,7 @@
 pub mod memory;
 
 use crate::history::disk::HistoryStore;
-use crate::model::condition::{Decision, Subject};
+use crate::history::outcome::Pin;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
@@ -106,6 +106,9 @@ pub trait Store {
     /// deletions from others.
     fn has_room(&self, records: usize) -> bool;
 
+    /// Whether half of the reserve is still free. The log may use the other half, so that a full network can delete.
+    fn has_room_for_log(&self) -> bool;
+
     /// Whether the disk cannot keep up with the writes. If so, records from others wait for a later exchange, so that a
     /// client's write does not wait behind them. The pages of a newcomer's snapshot do not wait.
     fn is_behind(&self) -> bool;
@@ -113,8 +116,11 @@ pub trait Store {
     /// The ledger of access keys.
     fn ledger(&self) -> Result<Ledger, StoreError>;
 
-    /// A committed decision about conditional writes.
-    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreError>;
+    /// All committed pins. Read once at a start.
+    fn pins(&self) -> Result<Vec<Pin>, StoreError>;
+
+    /// Whether a committed key of that bucket, other than its settings, is live.
+    fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError>;
 
     /// The message history.
     fn history(&self) -> &dyn HistoryStore;

@@ -8,6 +8,7 @@
 //! There is no read repair, read quorum or hinted handoff. A read uses the node's own record, and a node that was down
 //! catches up through anti-entropy.
 
+pub(crate) mod catch_up;
 pub(crate) mod merge;
 pub mod reconciliation;
 pub mod records;

@@ -34,6 +34,7 @@ mod payloads;
 mod placement;
 mod records;
 mod snapshot;
+mod writes;
 
 use std::time::Duration;
 
@@ -49,6 +50,10 @@ pub use records::{
 };
 use serde::{Deserialize, Serialize};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
+pub use writes::{
+    Freeze, Frozen, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest, PinState, Submission,
+    Submitted, WantedPin, WriteRequest,
+};
 
 use crate::model::horizon::{BeyondHorizon, Horizon};
 use crate::model::ids::{BlobId, NodeId};
@@ -57,7 +62,7 @@ use crate::model::record::{MAX_BYTES, Record, record_size};
 use crate::model::version::Malformed;
 
 /// The version of this protocol.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 /// Largest body of a peer's message, in bytes: a page of records and the largest single record fit.
 pub const MAX_BODY: usize = 4 << 20;
 /// Most records in one message.
@@ -292,7 +297,7 @@ mod tests {
         let cells = CellsAnswer { cells: vec![Cell { items: u128::MAX - 5, checks: 7, count: 0xff01 }, Cell::default()] };
         let json = serde_json::to_string(&cells).expect("serialises");
         assert_eq!(serde_json::from_str::<CellsAnswer>(&json).expect("reads"), cells);
-        let roots = PartitionsAnswer { roots: vec![Root { sum: 1 << 100, count: 3 }; PARTITIONS] };
+        let roots = PartitionsAnswer { roots: vec![Root { sum: 1 << 100, count: 3 }; PARTITIONS], applied: None };
         let json = serde_json::to_string(&roots).expect("serialises");
         assert_eq!(serde_json::from_str::<PartitionsAnswer>(&json).expect("reads"), roots);
         for hostile in [r#"{"items":"é"}"#, r#"{"items":"AAAA"}"#, r#"{"items":"AAAAAAAAAAAAAAAAAAAAAA=="}"#, r#"{"items":5}"#] {
@@ -314,7 +319,7 @@ mod tests {
         bad(sketches(&[1], MAX_CELLS + 1));
         bad(sketches(&(0..=u8::MAX).collect::<Vec<_>>(), 129));
         let bad = |answer: Answer| assert!(envelope(answer.clone()).validate(horizon()).is_err(), "{answer:?}");
-        bad(Answer::Partitions(PartitionsAnswer { roots: vec![] }));
+        bad(Answer::Partitions(PartitionsAnswer { roots: vec![], applied: None }));
         bad(Answer::Items(ItemsAnswer { items: vec![Item::from_bits(2), Item::from_bits(1)], next: None }));
         bad(Answer::Exchange(Compared { cells: vec![Cell::default(); FIRST_CELLS], ..Compared::default() }));
         bad(Answer::Exchange(Compared { root: Some(Root::default()), sketch: Some(1), ..Compared::default() }));

@@ -271,7 +271,7 @@ impl Driver {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::history::message::{Body, Channel};
-    use gossip_cdn_protocol::io::{Say, SayError};
+    use gossip_cdn_protocol::io::{Barrier, Say, SayError};
     use gossip_cdn_protocol::node::{Config, Identity};
     use gossip_cdn_protocol::{Node, PublicKey};
     use gossip_cdn_server::tls::OwnKey;
@@ -280,24 +280,14 @@ mod tests {
 
     use super::*;
 
-    /// A driver that does not run yet.
-    fn driver(dir: &std::path::Path) -> (Driver, Handle, Writer) {
+    /// A driver that does not run yet. Its node may `found` a history.
+    fn driver(dir: &std::path::Path, found: bool) -> (Driver, Handle, Writer) {
         let (store, writer) = Store::open(dir, Options::small("test", [7; 32])).unwrap();
         let (clock, read) = (Clock::new(), store.clone());
         let build = move || {
             let identity = read.identity();
             let identity = Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
-            let config = Config {
-                bootstraps: vec![],
-                cluster: "test".into(),
-                address: "http://127.0.0.1:1".into(),
-                heartbeats: false,
-                standalone: false,
-                placement: Default::default(),
-                found: false,
-                voters: 3,
-                credentials: None,
-            };
+            let config = Config { found, voters: 1, ..Config::new("test", "http://127.0.0.1:1".into()) };
             Node::new(config, identity, vec![], vec![], read.clone(), [1; 32], clock.now())
         };
         let (handle, inbox) = channel(store.clone());
@@ -314,7 +304,7 @@ mod tests {
     #[actix_web::test]
     async fn of_many_who_ask_at_once_all_are_answered() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, handle, _writer) = driver(dir.path());
+        let (mut driver, handle, _writer) = driver(dir.path(), false);
         let mut waiting: Vec<_> = (0..5 * MAX_AT_ONCE).map(|_| Box::pin(unconstrained(handle.members()))).collect();
         assert!(waiting.iter_mut().all(|asked| asked.now_or_never().is_none()));
         while let Ok(first) = driver.messages.try_recv() {
@@ -324,9 +314,27 @@ mod tests {
     }
 
     #[actix_web::test]
+    async fn a_barrier_skips_the_core_only_if_the_core_has_said_so() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut driver, handle, writer) = driver(dir.path(), true);
+        assert!(handle.barrier(Barrier::Read).now_or_never().is_none(), "the history is not durable yet");
+        let writer = tokio::task::spawn_blocking(move || writer.run());
+        while !driver.core.node.needs_no_barrier() {
+            driver.core.persists.hurry();
+            driver.core.persists.submit();
+            drop(tokio::time::timeout_at(driver.core.due(), driver.committed.notified()).await);
+            driver.core.take_written();
+            driver.core.tick();
+        }
+        assert_eq!(handle.barrier(Barrier::Read).now_or_never(), Some(Ok(0)));
+        driver.store.close();
+        writer.await.unwrap().unwrap();
+    }
+
+    #[actix_web::test]
     async fn nobody_waits_for_a_driver_that_has_ended() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut driver, handle, _writer) = driver(dir.path());
+        let (mut driver, handle, _writer) = driver(dir.path(), false);
         // The writer does not run, so no answer comes.
         let mut waiting = Box::pin(handle.say(message()));
         assert!((&mut waiting).now_or_never().is_none());

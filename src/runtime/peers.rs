@@ -9,6 +9,8 @@
 //! 4. A peer counts as alive only if the peer itself responds. A response from a proxy, or from another server at the
 //!    peer's address, does not count.
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called over plain HTTP.
+//! 6. Pins and read barriers have a pool of connections each. Their number follows the load of the clients, so if a peer
+//!    hangs, they could otherwise use up the connections that votes and probes need.
 
 mod connector;
 mod enrolment;
@@ -34,7 +36,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::calls::Target;
-use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, MAX_BODY, Request, SMALL_CALL, VERSION};
+use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL, VERSION};
 use gossip_cdn_server::problem;
 use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::{Identity, Store};
@@ -57,28 +59,45 @@ const USED: Duration = Duration::from_hours(1);
 /// Most connections in use at once, to all nodes together. A connection is in use until the body of its answer is read,
 /// so a few slow nodes could use up awc's default of 100.
 const MOST: usize = 256;
+/// The same for pins, and for read barriers. A peer that hangs holds one for each upload, or for each round of reads,
+/// until its calls time out. A guess: four times the usual limit of uploads.
+const MOST_FOR_CLIENTS: usize = 1024;
 
 /// Calls other nodes.
 #[derive(Clone)]
 pub struct Peers {
     nodes: Client,
+    pins: Client,
+    barriers: Client,
     bootstraps: Client,
 }
 
 impl Peers {
     /// Call and use this on a thread with a local task set: an arbiter.
     pub fn new(own: &OwnKey) -> Self {
-        Self { nodes: client(own), bootstraps: built(Connector::new()) }
+        let [pins, barriers] = [MOST_FOR_CLIENTS; 2].map(|most| built(Connector::new().connector(connector(own)), most));
+        Self { nodes: client(own), pins, barriers, bootstraps: built(Connector::new(), MOST) }
     }
 
     /// Posts a request to a node.
     pub fn call(&self, target: Target, request: Envelope<Request>) -> impl Future<Output = Result<Envelope<Answer>, CallError>> + use<> {
-        let (client, kind) = (self.nodes.clone(), request.body.kind());
+        let kind = request.body.kind();
+        let client = self.client_for(kind).clone();
         let url = url(request.sender, target.key, &target.address, &["/gossip/", kind.name()].concat());
         let json = json(&request.unnamed());
         async move {
             let body = post(&client, &url, json?, kind.timeout()).await?;
             kind.read_answer(&body).map_err(|fault| CallError::Malformed(fault.to_string()))
+        }
+    }
+
+    fn client_for(&self, kind: Kind) -> &Client {
+        if kind == Kind::Pin {
+            &self.pins
+        } else if kind == Kind::Barrier {
+            &self.barriers
+        } else {
+            &self.nodes
         }
     }
 
@@ -112,7 +131,7 @@ impl Peers {
 /// The public invitation of the bootstrap node at `address`; `None` if it has none, or does not answer soon. The error
 /// says why it hands its invitation out no more.
 pub async fn public_invitation(address: &str) -> Option<Result<Invitation, String>> {
-    let request = built(Connector::new()).get(format!("{address}/invitation")).force_close();
+    let request = built(Connector::new(), MOST).get(format!("{address}/invitation")).force_close();
     let Answered { status, content_type, body } = send(request, Bytes::new(), CONNECT_TIMEOUT, MAX_BODY).await.ok()?;
     if let CallError::Refused(why) = fault_of(status, content_type.as_ref(), &body) {
         return Some(Err(format!("--bootstrap {address} refused the request: {why}")));
@@ -156,17 +175,17 @@ pub fn host_of(url: &str) -> Option<String> {
 
 /// A client for other nodes. It is not `Send`, so each thread that calls has its own.
 fn client(own: &OwnKey) -> Client {
-    built(Connector::new().connector(connector(own)))
+    built(Connector::new().connector(connector(own)), MOST)
 }
 
 /// The timeout covers the wait for a free connection, connecting, sending, and the head of the answer. awc has none for
 /// the body, so the callers limit that themselves. awc would follow redirects, but a redirect is no answer of a node.
-fn built<S, T>(connector: Connector<S>) -> Client
+fn built<S, T>(connector: Connector<S>, most: usize) -> Client
 where
     S: Service<ConnectInfo<Uri>, Response = Connection<Uri, T>, Error = ConnectError> + Clone + 'static,
     T: ActixStream + Debug + 'static,
 {
-    let connector = connector.timeout(CONNECT_TIMEOUT).conn_keep_alive(KEPT).conn_lifetime(USED).limit(MOST);
+    let connector = connector.timeout(CONNECT_TIMEOUT).conn_keep_alive(KEPT).conn_lifetime(USED).limit(most);
     Client::builder().connector(connector).disable_redirects().no_default_headers().timeout(SMALL_CALL).finish()
 }
 
@@ -256,7 +275,7 @@ mod tests {
     use actix_web::dev::{ServiceRequest, ServiceResponse};
     use actix_web::{App, HttpRequest, HttpResponse, web};
     use gossip_cdn_protocol::ContentHash;
-    use gossip_cdn_protocol::wire::{Holds, MembersRequest, VERSION};
+    use gossip_cdn_protocol::wire::{Holds, MembersRequest, PinRequest, VERSION};
     use gossip_cdn_server::serve;
 
     use super::*;
@@ -345,6 +364,20 @@ mod tests {
         assert_eq!(small, Err(CallError::Unreachable));
         // An answer came, though it is no message.
         assert!(matches!(bulk, Err(CallError::Malformed(_))), "{bulk:?}");
+    }
+
+    #[actix_web::test]
+    async fn pins_that_hang_leave_connections_for_other_calls() {
+        let (server, peers) = (server(), Peers::new(&own()));
+        // This peer never accepts a connection, so no handshake ends.
+        let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let pin = || message(Request::Pin(PinRequest { history: uuid::Uuid::nil(), pins: vec![] }));
+        let target = anybody(format!("http://{}", hung.local_addr().unwrap()));
+        let mut pins: Vec<_> = (0..MOST).map(|_| Box::pin(tokio::task::unconstrained(peers.call(target.clone(), pin())))).collect();
+        assert!(pins.iter_mut().all(|pin| futures_util::FutureExt::now_or_never(pin).is_none()));
+        // The pins are not polled any more, so they keep their connections.
+        let small = message(Request::Holds(Holds { hash: ContentHash([1; 32]) }));
+        assert_eq!(peers.call(anybody(format!("{server}/503")), small).await, Err(CallError::Busy));
     }
 
     #[test]

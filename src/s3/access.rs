@@ -10,7 +10,8 @@
 //! 3. `s3s` recomputes the signature (an HMAC of the canonical request) with that secret, and compares it with the
 //!    client's. Signed chunks of an `aws-chunked` body are verified later, as they arrive.
 //! 4. `s3s` calls `check` in this module, which maps the operation to the rights that it needs.
-//!    [`gossip_cdn_service::auth`] decides whether the client has those rights.
+//!    [`gossip_cdn_service::auth`] decides whether the client has those rights. An operation that needs the read right
+//!    also passes its read barrier here.
 //!
 //! Everybody may read public objects without a signature, and list them if their bucket is listable.
 //!
@@ -23,6 +24,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Denial, Exposure, Principal, Resource};
+use gossip_cdn_service::barriers::Freshness;
 use s3s::S3Result;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
@@ -82,6 +84,16 @@ impl Call {
         self.service.authorize(&self.principal.borrow(), right, resource).map_err(refusal)
     }
 
+    /// Checks that the client may read a resource, and passes the barrier that the read needs.
+    pub(super) async fn may_read(&self, resource: Resource<'_>) -> Result<Exposure, ApiError> {
+        self.service.authorize_fresh(&self.principal(), self.freshness(), Right::Read, resource).await.map_err(refusal)
+    }
+
+    /// How fresh the reads of the request must be. Call it only after the signature was checked.
+    pub(super) fn freshness(&self) -> &Freshness {
+        self.freshness.get_or_init(|| Freshness::of(&self.principal.borrow()))
+    }
+
     /// The sender of the request.
     pub(super) fn principal(&self) -> Principal {
         self.principal.borrow().clone()
@@ -116,7 +128,7 @@ impl Call {
         if !is_proven {
             self.pass_guards()?;
         }
-        let allowed = self.authorize(operation, bucket, asked.s3_path().get_object_key());
+        let allowed = self.authorize(operation, bucket, asked.s3_path().get_object_key()).await;
         let is_public = PUBLIC.contains(&operation) && matches!(allowed, Ok(Exposure::Public));
         let is_welcome = self.header("origin").is_some_and(|origin| self.guards.origins.allow(origin, ""));
         self.is_shared.set(is_proven || is_public || is_welcome);
@@ -129,19 +141,20 @@ impl Call {
         }
         // The node creates these buckets on first use. At the start it may not have heard yet that they exist.
         for name in self.service.settings.buckets.iter().filter(|name| bucket.is_none_or(|bucket| bucket == *name)) {
-            Box::pin(self.service.buckets.make(&Principal::Admin, name)).await?;
-        }
-        if let Some(id) = self.parameter("uploadId").filter(|_| FORWARDED.contains(&operation)) {
-            Box::pin(forward::pass_on(self, id)).await?;
+            self.service.buckets.make_if_unknown(&Principal::Admin, name).await?;
         }
         if xml::OPERATIONS.contains(&operation) {
             Box::pin(xml::receive(self, operation)).await?;
+        }
+        if let Some(id) = self.parameter("uploadId").filter(|_| FORWARDED.contains(&operation)) {
+            let completes = asked.s3_path().as_object().filter(|_| operation == "CompleteMultipartUpload");
+            Box::pin(forward::pass_on(self, id, completes)).await?;
         }
         Ok(())
     }
 
     /// Checks the right that the operation has declared. An operation that has declared none is not implemented.
-    fn authorize(&self, operation: &str, bucket: Option<&str>, key: Option<&str>) -> Result<Exposure, ApiError> {
+    async fn authorize(&self, operation: &str, bucket: Option<&str>, key: Option<&str>) -> Result<Exposure, ApiError> {
         if !PUBLIC.contains(&operation) || matches!(*self.principal.borrow(), Principal::Rejected(_)) {
             self.principal.borrow().require_key().map_err(|denial| refusal(denial.into()))?;
         }
@@ -156,7 +169,7 @@ impl Call {
             (On::Object, Some(bucket), Some(key)) => Resource::Object(owner, bucket, key),
             _ => return Err(api_error!(InvalidRequest, "The path does not fit the operation {operation}.")),
         };
-        self.may(*right, resource)
+        if *right == Right::Read { self.may_read(resource).await } else { self.may(*right, resource) }
     }
 
     fn pass_guards(&self) -> Result<(), ApiError> {

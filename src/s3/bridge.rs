@@ -14,6 +14,7 @@ use actix_web::web::{Bytes, Data};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::object::HEADERS;
+use gossip_cdn_schema::headers::ONE_COPY;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
@@ -54,6 +55,8 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         guards,
         access_key: OnceCell::new(),
         principal: RefCell::default(),
+        freshness: OnceCell::new(),
+        copies: Cell::new(None),
         exposure: Cell::new(Exposure::Private),
         is_shared: Cell::new(false),
         buffered: Cell::new(0),
@@ -152,6 +155,9 @@ fn outgoing(call: &Call, answer: s3s::HttpResponse) -> HttpResponse {
     }
     protect(call, &mut answer, head.headers.get("content-type").and_then(|value| value.to_str().ok()).unwrap_or_default());
     answer.insert_header(("x-amz-request-id", request::id_of(&call.request)));
+    if call.copies.get() == Some(1) {
+        answer.insert_header(ONE_COPY);
+    }
     answer.extensions_mut().insert(request::LowercaseHeaders);
     match length {
         _ if status == StatusCode::NOT_MODIFIED => answer.finish(),

@@ -17,8 +17,8 @@ use super::{Answer, Call, REGION, timestamp};
 const MAX_BUCKETS: usize = 10_000;
 
 impl Call {
-    pub(super) fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
-        self.service.buckets.bucket(name)?.ok_or_else(ApiError::no_bucket)
+    pub(super) async fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
+        Ok(self.service.buckets.find(self.freshness(), name).await?)
     }
 
     /// The owner of all buckets here.
@@ -36,21 +36,13 @@ impl Call {
         }
     }
 
-    async fn set_public(&self, bucket: &str, is_public: bool) -> Result<(), Error> {
-        let change = |config: &mut BucketConfig| {
-            config.set_public("", is_public);
-            Ok(())
-        };
-        self.service.buckets.configure(bucket, change).await
-    }
-
-    fn grants(&self, bucket: &str, key: &str) -> Result<Vec<dto::Grant>, ApiError> {
+    async fn grants(&self, bucket: &str, key: &str) -> Result<Vec<dto::Grant>, ApiError> {
         let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
             grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
             permission: Some(dto::Permission::from_static(permission)),
         };
         let everybody = Some("http://acs.amazonaws.com/groups/global/AllUsers".to_owned());
-        let public = self.bucket(bucket)?.config.is_public(key).then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
+        let public = self.bucket(bucket).await?.config.is_public(key).then(|| grant("Group", dto::Owner::default(), everybody, "READ"));
         Ok(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
     }
 }
@@ -58,12 +50,8 @@ impl Call {
 pub(super) async fn list_buckets(call: &Call, input: dto::ListBucketsInput) -> Answer<dto::ListBucketsOutput> {
     let dto::ListBucketsInput { continuation_token, max_buckets, prefix, .. } = input;
     let limit = max_buckets.and_then(|most| most.try_into().ok()).unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS);
-    let found = call.service.buckets_of(
-        &call.principal(),
-        prefix.as_deref().unwrap_or_default(),
-        &continuation_token.unwrap_or_default(),
-        limit + 1,
-    )?;
+    let (start, after) = (prefix.as_deref().unwrap_or_default(), continuation_token.unwrap_or_default());
+    let found = call.service.buckets_of(&call.principal(), call.freshness(), (start, &after, limit + 1)).await?;
     let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
     let listed = |bucket: Bucket| dto::Bucket { name: Some(bucket.name), creation_date: timestamp(bucket.created), bucket_region: None };
     let buckets = Some(found.into_iter().take(limit).map(listed).collect());
@@ -81,14 +69,12 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
     if is_public {
         call.may(Right::Admin, Resource::Bucket(name))?;
     }
-    if call.service.buckets.make(&call.principal(), name).await? && is_public {
-        call.set_public(name, true).await?;
-    }
+    call.service.buckets.make(&call.principal(), name, |config| config.set_public("", is_public)).await?;
     Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
 }
 
 pub(super) async fn head_bucket(call: &Call, input: dto::HeadBucketInput) -> Answer<dto::HeadBucketOutput> {
-    call.bucket(&input.bucket)?;
+    call.bucket(&input.bucket).await?;
     Ok(S3Response::new(dto::HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
 }
 
@@ -98,13 +84,13 @@ pub(super) async fn delete_bucket(call: &Call, input: dto::DeleteBucketInput) ->
 }
 
 pub(super) async fn get_bucket_location(call: &Call, input: dto::GetBucketLocationInput) -> Answer<dto::GetBucketLocationOutput> {
-    call.bucket(&input.bucket)?;
+    call.bucket(&input.bucket).await?;
     Ok(S3Response::new(dto::GetBucketLocationOutput { location_constraint: Some(dto::BucketLocationConstraint::from_static(REGION)) }))
 }
 
 /// Says that versioning is off.
 pub(super) async fn get_bucket_versioning(call: &Call, input: dto::GetBucketVersioningInput) -> Answer<dto::GetBucketVersioningOutput> {
-    call.bucket(&input.bucket).map(|_| S3Response::new(Default::default()))
+    call.bucket(&input.bucket).await.map(|_| S3Response::new(Default::default()))
 }
 
 /// Says that object lock is off.
@@ -112,23 +98,28 @@ pub(super) async fn get_object_lock_configuration(
     call: &Call,
     input: dto::GetObjectLockConfigurationInput,
 ) -> Answer<dto::GetObjectLockConfigurationOutput> {
-    call.bucket(&input.bucket).and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node does not support Object Lock.")))
+    call.bucket(&input.bucket).await.and(Err(api_error!(ObjectLockConfigurationNotFoundError, "This node does not support Object Lock.")))
 }
 
 pub(super) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -> Answer<dto::GetBucketAclOutput> {
-    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&input.bucket, "")?), owner: Some(call.owner()) }))
+    Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(call.grants(&input.bucket, "").await?), owner: Some(call.owner()) }))
 }
 
 pub(super) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
-    call.set_public(&input.bucket, call.wants_public()?).await?;
+    let is_public = call.wants_public()?;
+    let change = |config: &mut BucketConfig| {
+        config.set_public("", is_public);
+        Ok(())
+    };
+    call.service.buckets.configure(&input.bucket, change).await?;
     Ok(S3Response::new(Default::default()))
 }
 
 pub(super) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
     let dto::GetObjectAclInput { bucket, key, version_id, .. } = input;
-    find(call, &bucket, &key, version_id.as_deref())?;
+    find(call, &bucket, &key, version_id.as_deref()).await?;
     Ok(S3Response::new(dto::GetObjectAclOutput {
-        grants: Some(call.grants(&bucket, &key)?),
+        grants: Some(call.grants(&bucket, &key).await?),
         owner: Some(call.owner()),
         request_charged: None,
     }))
@@ -137,8 +128,10 @@ pub(super) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -
 /// Succeeds if the object is already as the client wants it.
 pub(super) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
     let dto::PutObjectAclInput { bucket, key, version_id, .. } = input;
-    find(call, &bucket, &key, version_id.as_deref())?;
-    if call.wants_public()? != call.bucket(&bucket)?.config.is_public(&key) {
+    // This operation needs the create right, but only reads.
+    call.service.barriers.before_read(call.freshness(), Resource::Bucket(&bucket)).await?;
+    find(call, &bucket, &key, version_id.as_deref()).await?;
+    if call.wants_public()? != call.bucket(&bucket).await?.config.is_public(&key) {
         return Err(api_error!(NotImplemented, "Objects inherit the ACL of their bucket. Change the bucket's ACL, or use another bucket."));
     }
     Ok(S3Response::new(Default::default()))

@@ -7,13 +7,13 @@ use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Blobs};
-use gossip_cdn_service::multipart::{MAX_PARTS, UploadId, upload_error};
+use gossip_cdn_service::multipart::{Completed, MAX_PARTS, UploadId, upload_error};
 use gossip_cdn_store::{Multipart, Plan, StoredPart};
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::{S3Response, dto};
 use tokio::sync::OwnedMutexGuard;
 
-use super::checksums::{Algorithm, COMPOSITE, Checksummer, FULL, KIND, Metadata, hex, with_checksum};
+use super::checksums::{Algorithm, COMPOSITE, Checksummer, FULL, KIND, hex, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
 use super::write::noted_tag;
@@ -28,10 +28,11 @@ pub(super) async fn complete_multipart_upload(
 ) -> Answer<dto::CompleteMultipartUploadOutput> {
     let (uploads, upload) = (&call.service.multipart, UploadId::read(&input.upload_id)?.upload);
     let lock = uploads.lock(upload).await;
-    let system_metadata = match uploads.completed(upload, &input.bucket, &input.key).await? {
-        Some(system_metadata) => system_metadata,
+    let Completed { system_metadata, copies } = match uploads.completed(upload, &input.bucket, &input.key).await? {
+        Some(completed) => completed,
         None => complete(call, &input, lock).await?,
     };
+    call.copies.set(Some(copies));
     let (e_tag, checksum_type) = (noted_tag(&system_metadata), system_metadata.get(KIND).cloned().map(Into::into));
     let seen = call.request.connection_info();
     let location = Some(format!("{}://{}{}", seen.scheme(), seen.host(), call.request.uri().path()));
@@ -42,11 +43,11 @@ pub(super) async fn complete_multipart_upload(
     )))
 }
 
-/// Publishes the object, and returns its facts.
-async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: OwnedMutexGuard<()>) -> Result<Metadata, ApiError> {
+/// Publishes the object.
+async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: OwnedMutexGuard<()>) -> Result<Completed, ApiError> {
     let (bucket, key) = (&input.bucket, &input.key);
     let (upload, mut plan) = call.service.multipart.find(&call.principal(), &input.upload_id, bucket, key).await?;
-    call.bucket(bucket)?;
+    call.bucket(bucket).await?;
     let named = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default();
     let parts = choose(named, &upload.parts(0, MAX_PARTS.into()).await.map_err(upload_error)?)?;
     let size: u64 = parts.iter().map(|part| part.size).sum();
@@ -58,11 +59,10 @@ async fn complete(call: &Call, input: &dto::CompleteMultipartUploadInput, lock: 
         plan.object.system_metadata = [(algorithm.header().to_owned(), sum.to_owned()), (KIND.to_owned(), kind)].into();
     }
     let expected = Preconditions::of(call);
-    let (condition, joining) =
-        (expected.condition(call, bucket, key)?, join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal()));
+    let joining = join(call.service.blobs.clone(), upload.clone(), plan, parts, call.principal());
     call.service
         .multipart
-        .complete(call.client(), (upload, lock), size, condition, joining)
+        .complete(call.client(), (upload, lock), size, expected.options(call), joining)
         .await
         .map_err(|error| unwritten(error, expected.tag.is_some()))
 }

@@ -1,18 +1,26 @@
 //! Evaluates conditional S3 requests (`If-Match`, `If-None-Match` and related headers) for reads and writes.
 
+use std::time::SystemTime;
+
+use gossip_cdn_protocol::model::condition::{Condition, Precondition, Tag};
 use gossip_cdn_service::Error;
-use gossip_cdn_service::blobs::Condition;
+use gossip_cdn_service::blobs::WriteOptions;
 use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome};
 use gossip_cdn_service::read::Found;
-use s3s::dto::Timestamp;
+use s3s::dto::{Timestamp, TimestampFormat};
 
+use super::Call;
 use super::errors::ApiError;
 use super::read::tag_of;
-use super::{Call, timestamp};
 
-/// Whether a header names that tag. S3 also takes tags without their quotation marks.
+/// The tags in a header. S3 also takes tags without their quotation marks.
+fn tags_in(header: &str) -> impl Iterator<Item = &str> {
+    header.split(',').map(|named| named.trim().trim_start_matches("W/").trim_matches('"'))
+}
+
+/// Whether a header names that tag.
 fn names(header: &str, tag: &str) -> bool {
-    header == "*" || header.split(',').any(|named| named.trim().trim_start_matches("W/").trim_matches('"') == tag)
+    header == "*" || tags_in(header).any(|named| named == tag)
 }
 
 /// Judges the headers whose names follow `prefix`, in the order of RFC 9110 section 13.2.2. Returns whether the object
@@ -34,7 +42,7 @@ pub(super) fn is_modified(call: &Call, prefix: &str, found: &Found) -> Result<bo
 }
 
 /// What a client expects of the object that it replaces or deletes.
-#[derive(Default, PartialEq)]
+#[derive(Default)]
 pub(super) struct Preconditions<'a> {
     pub(super) tag: Option<&'a str>,
     pub(super) other_tag: Option<&'a str>,
@@ -48,26 +56,32 @@ impl<'a> Preconditions<'a> {
         Self { tag: call.header("if-match"), other_tag: call.header("if-none-match"), ..Self::default() }
     }
 
-    /// The condition of the write. The core knows payloads by their hashes, so this judges the present winner, and lets
-    /// a later one pass only if any object would.
-    pub(super) fn condition(&self, call: &Call, bucket: &str, key: &str) -> Result<Condition, ApiError> {
-        if *self == Self::default() {
-            return Ok(Condition::default());
+    /// The options of a write with these preconditions.
+    pub(super) fn options(&self, call: &Call) -> WriteOptions {
+        let tags = |header| tags_in(header).map(|tag| Tag::S3(tag.to_owned())).collect();
+        let preconditions = [
+            self.tag.map(|header| if header == "*" { Precondition::Exists } else { Precondition::HasTag(tags(header)) }),
+            self.other_tag.map(|header| if header == "*" { Precondition::Absent } else { Precondition::LacksTag(tags(header)) }),
+            // No object has a negative size, or a date before 1970.
+            self.size.map(|size| Precondition::Size(size.try_into().unwrap_or(u64::MAX))),
+            self.modified.as_ref().map(|modified| Precondition::ModifiedAt(second_of(modified).unwrap_or(u64::MAX))),
+        ];
+        WriteOptions {
+            condition: Condition(preconditions.into_iter().flatten().collect()),
+            // The SDKs of AWS give all attempts of a request this name.
+            name: call.header("amz-sdk-invocation-id").filter(|name| !name.is_empty()).map(str::to_owned),
+            awaits_visibility: true,
+            ..WriteOptions::default()
         }
-        let winner = call.service.buckets.object(bucket, key)?;
-        let is_right = winner.as_ref().is_some_and(|(stamp, payload)| {
-            let is_named = |header| names(header, tag_of(payload).value());
-            self.tag.is_none_or(is_named)
-                && !self.other_tag.is_some_and(is_named)
-                && self.size.is_none_or(|size| size.try_into() == Ok(payload.size))
-                && (self.modified.is_none() || self.modified == timestamp(stamp.wall()))
-        });
-        let (may_be_absent, may_be_any) = (self.tag.is_none(), *self == Self { tag: Some("*"), ..Self::default() });
-        let seen = winner.map(|(_, payload)| payload.hash);
-        let condition = Condition::new(seen, move |now| if now.is_none() { may_be_absent } else { may_be_any || is_right && now == seen });
-        // The SDKs of AWS give all attempts of a request this name.
-        Ok(call.header("amz-sdk-invocation-id").into_iter().fold(condition, Condition::named))
     }
+}
+
+/// The seconds since 1970.
+fn second_of(time: &Timestamp) -> Option<u64> {
+    let mut date = Vec::new();
+    time.format(TimestampFormat::HttpDate, &mut date).ok()?;
+    let time = httpdate::parse_http_date(str::from_utf8(&date).ok()?).ok()?;
+    Some(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
 
 /// Why an object was not written. S3 answers `If-Match` with 404 if there is no object.

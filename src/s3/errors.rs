@@ -62,6 +62,7 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::Busy(_) => (Code::SlowDown, StatusCode::SERVICE_UNAVAILABLE),
             K::Throttled(_) => (Code::SlowDown, StatusCode::TOO_MANY_REQUESTS),
             K::Unavailable(_) => (Code::ServiceUnavailable, StatusCode::SERVICE_UNAVAILABLE),
+            // SDKs retry by the status, so this code serves for a write that may still take effect, too.
             K::Undecided => (Code::ServiceUnavailable, StatusCode::GATEWAY_TIMEOUT),
             K::Full => (Code::Custom("InsufficientStorage".into()), StatusCode::INSUFFICIENT_STORAGE),
             K::Internal => (Code::InternalError, StatusCode::INTERNAL_SERVER_ERROR),

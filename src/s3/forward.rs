@@ -3,6 +3,9 @@
 //!
 //! This node authorizes the request and then proxies it unchanged. The receiving node verifies the client's signature
 //! again. A request is forwarded at most once, and only to a node of the same owner.
+//!
+//! If that node does not answer a completion, this node looks whether the object is there. So a client can repeat a
+//! completion at any node, even if the first one has died after it succeeded.
 
 use std::time::Duration;
 
@@ -14,6 +17,7 @@ use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_runtime::gossip;
+use gossip_cdn_service::Error;
 use gossip_cdn_service::multipart::{UploadId, upload_error};
 
 use super::Call;
@@ -34,33 +38,51 @@ const MAX_ANSWER: usize = 32 << 20;
 type ListedUpload = (String, String, WallTime);
 
 /// Passes the request on if the upload is at another node. The call then has its answer, and the failure stops `s3s`.
-pub(super) async fn pass_on(call: &Call, id: &str) -> Result<(), ApiError> {
-    let node = UploadId::read(id)?.node;
+/// `completes` has the bucket and the key, if the request is a completion.
+pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str)>) -> Result<(), ApiError> {
+    let UploadId { upload, node } = UploadId::read(id)?;
     if node == call.service.store.identity().id || gossip::caller_of(&call.request).is_some() {
         return Ok(());
     }
     let _permit = call.service.blobs.admit(call.client(), 0).await?;
-    if let Some(target) = call.service.own_nodes(Some(node)).await?.pop() {
-        let body = match call.header("content-length").and_then(|length| length.parse().ok()) {
-            Some(length) => BoxBody::new(SizedStream::new(length, call.body.clone())),
-            None if call.header("transfer-encoding").is_some() => BoxBody::new(BodyStream::new(call.body.clone())),
-            None => BoxBody::new(()),
-        };
+    let target = call.service.own_nodes(Some(node)).await?.pop();
+    let (was_sent, mut answer) = (target.is_some(), None);
+    if let Some(target) = target {
         let death = async {
             while call.service.own_nodes(Some(node)).await.is_ok_and(|live| !live.is_empty()) {
                 tokio::time::sleep(LOOK).await;
             }
         };
         tokio::select! {
-            answer = ask(call, target, body, TIMEOUT) => call.answer.set(answer.map(HttpResponse::map_into_boxed_body)),
+            theirs = ask(call, target, body_of(call), TIMEOUT) => answer = theirs,
             () = death => {}
         }
     }
+    if let Some((bucket, key)) = completes.filter(|_| answer.is_none()) {
+        match call.service.multipart.is_completed(upload, bucket, key).await {
+            Ok(true) => return Ok(()),
+            _ if was_sent => return Err(Error::Undecided.into()),
+            other => drop(other?),
+        }
+    }
+    call.answer.set(answer.map(HttpResponse::map_into_boxed_body));
     Err(api_error!(
         ServiceUnavailable,
         "The node {node}, which holds this multipart upload, is not responding. Try again, or \
         start a new upload."
     ))
+}
+
+/// The body of the request, for the other node.
+fn body_of(call: &Call) -> BoxBody {
+    let xml = call.xml.take();
+    call.xml.set(xml.clone());
+    match (xml, call.header("content-length").and_then(|length| length.parse().ok())) {
+        (Some(xml), _) => BoxBody::new(xml),
+        (None, Some(length)) => BoxBody::new(SizedStream::new(length, call.body.clone())),
+        (None, None) if call.header("transfer-encoding").is_some() => BoxBody::new(BodyStream::new(call.body.clone())),
+        (None, None) => BoxBody::new(()),
+    }
 }
 
 /// The uploads under a prefix, at this node and at all that answer. A node that asks gets those of this one, as JSON.

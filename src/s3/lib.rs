@@ -52,6 +52,7 @@ use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_server::request;
 use gossip_cdn_service::auth::{Exposure, KnownKey, Principal};
+use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
@@ -81,6 +82,10 @@ struct Call {
     access_key: OnceCell<KnownKey>,
     /// The sender: anonymous until its signature has been checked.
     principal: RefCell<Principal>,
+    /// How fresh its reads must be, once its sender is known.
+    freshness: OnceCell<Freshness>,
+    /// On how many nodes the object that it has written is known to be durable.
+    copies: Cell<Option<usize>>,
     /// Who else may see the answer; private until the request is authorized.
     exposure: Cell<Exposure>,
     /// Whether the page that sent it may read the answer, whatever its origin.

@@ -40,8 +40,8 @@ pub(super) fn limit(most: Option<i32>) -> Result<usize, ApiError> {
 }
 
 impl Listing {
-    fn of(call: &Call, bucket: &str, most: Option<i32>) -> Result<Self, ApiError> {
-        call.bucket(bucket)?;
+    async fn of(call: &Call, bucket: &str, most: Option<i32>) -> Result<Self, ApiError> {
+        call.bucket(bucket).await?;
         let [prefix, delimiter, encoding] =
             ["prefix", "delimiter", "encoding-type"].map(|name| call.parameter(name).unwrap_or_default().to_owned());
         Ok(Self { prefix, delimiter, limit: limit(most)?, is_encoded: encoding == "url" })
@@ -59,8 +59,9 @@ impl Listing {
         self.text(&self.delimiter).filter(|delimiter| !delimiter.is_empty())
     }
 
-    fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, ApiError> {
-        let (page, owner) = (call.service.buckets.keys(bucket, self.query(after))?, has_owners.then(|| call.owner()));
+    async fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, ApiError> {
+        let (page, owner) =
+            (call.service.buckets.keys(call.freshness(), bucket, self.query(after)).await?, has_owners.then(|| call.owner()));
         let listed = |object: ListedObject| dto::Object {
             key: self.text(&object.key),
             e_tag: Some(tag(object.tag, &object.hash)),
@@ -77,8 +78,8 @@ impl Listing {
 
 pub(super) async fn list_objects(call: &Call, input: dto::ListObjectsInput) -> Answer<dto::ListObjectsOutput> {
     let dto::ListObjectsInput { bucket, encoding_type, marker, max_keys, .. } = input;
-    let (listing, after) = (Listing::of(call, &bucket, max_keys)?, marker.unwrap_or_default());
-    let page = listing.page(call, &bucket, &after, true)?;
+    let (listing, after) = (Listing::of(call, &bucket, max_keys).await?, marker.unwrap_or_default());
+    let page = listing.page(call, &bucket, &after, true).await?;
     Ok(S3Response::new(dto::ListObjectsOutput {
         name: Some(bucket),
         marker: listing.text(&after),
@@ -97,10 +98,10 @@ pub(super) async fn list_objects(call: &Call, input: dto::ListObjectsInput) -> A
 
 pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input) -> Answer<dto::ListObjectsV2Output> {
     let dto::ListObjectsV2Input { bucket, continuation_token, encoding_type, fetch_owner, max_keys, start_after, .. } = input;
-    let listing = Listing::of(call, &bucket, max_keys)?;
+    let listing = Listing::of(call, &bucket, max_keys).await?;
     let cursor = URL_SAFE_NO_PAD.decode(continuation_token.as_deref().unwrap_or_default()).ok().and_then(|key| String::from_utf8(key).ok());
     let cursor = cursor.ok_or_else(|| api_error!(InvalidArgument, "The continuation token is not valid."))?;
-    let page = listing.page(call, &bucket, start_after.as_deref().unwrap_or_default().max(&cursor), fetch_owner == Some(true))?;
+    let page = listing.page(call, &bucket, start_after.as_deref().unwrap_or_default().max(&cursor), fetch_owner == Some(true)).await?;
     Ok(S3Response::new(dto::ListObjectsV2Output {
         name: Some(bucket),
         prefix: listing.text(&listing.prefix),
@@ -121,8 +122,8 @@ pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input)
 /// Lists the winners, as S3 lists a bucket without versioning.
 pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVersionsInput) -> Answer<dto::ListObjectVersionsOutput> {
     let dto::ListObjectVersionsInput { bucket, encoding_type, key_marker, max_keys, version_id_marker, .. } = input;
-    let (listing, after) = (Listing::of(call, &bucket, max_keys)?, key_marker.unwrap_or_default());
-    let page = listing.page(call, &bucket, &after, true)?;
+    let (listing, after) = (Listing::of(call, &bucket, max_keys).await?, key_marker.unwrap_or_default());
+    let page = listing.page(call, &bucket, &after, true).await?;
     let version = |dto::Object { e_tag, key, last_modified, owner, size, .. }| {
         let (is_latest, version_id) = (Some(true), Some(NO_VERSION.to_owned()));
         dto::ObjectVersion { e_tag, key, last_modified, owner, size, is_latest, version_id, ..Default::default() }
@@ -146,7 +147,7 @@ pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVers
 
 pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipartUploadsInput) -> Answer<dto::ListMultipartUploadsOutput> {
     let dto::ListMultipartUploadsInput { bucket, encoding_type, key_marker, max_uploads, upload_id_marker, .. } = input;
-    let (listing, after) = (Listing::of(call, &bucket, max_uploads)?, key_marker.unwrap_or_default());
+    let (listing, after) = (Listing::of(call, &bucket, max_uploads).await?, key_marker.unwrap_or_default());
     let uploads = forward::uploads(call, &bucket, &listing.prefix).await?;
     // A folder is an entry without an id.
     let entries = uploads.iter().map(|(key, id, begun)| match listing.query("").folder_of(key) {

@@ -18,7 +18,7 @@ pub(super) async fn create_multipart_upload(
     input: dto::CreateMultipartUploadInput,
 ) -> Answer<dto::CreateMultipartUploadOutput> {
     let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = input;
-    let (mut object, media_type) = described(call, &bucket, &key)?;
+    let (mut object, media_type) = described(call, &bucket, &key).await?;
     if let Some(algorithm) = Algorithm::of(call)? {
         let is_full = algorithm == Algorithm::Crc64 || call.header(KIND) == Some(FULL);
         object.system_metadata.insert(KIND.to_owned(), if is_full { FULL } else { COMPOSITE }.to_owned());

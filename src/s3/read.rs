@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{HEADERS, TAG};
 use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
@@ -47,18 +46,27 @@ pub(super) fn check_name(key: &str, version: Option<&str>) -> Result<(), ApiErro
 }
 
 /// The winner of a key.
-pub(super) fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
+pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&str>) -> Result<Found, ApiError> {
     check_name(key, version)?;
-    call.service.find_live(call.service.buckets.id(bucket, key))?.map_or_else(|| call.bucket(bucket).and(Err(ApiError::no_key())), Ok)
+    let (service, blob) = (&call.service, call.service.buckets.id(bucket, key));
+    if let Some(found) = service.find_live(blob)? {
+        return Ok(found);
+    }
+    if service.barriers.after_miss(call.freshness(), Resource::Bucket(bucket)).await?
+        && let Some(found) = service.find_live(blob)?
+    {
+        return Ok(found);
+    }
+    call.bucket(bucket).await.and(Err(ApiError::no_key()))
 }
 
 /// The source of a copy.
-fn source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
+async fn source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
     let dto::CopySource::Bucket { bucket, key, version_id } = source else {
         return Err(api_error!(NotImplemented, "The source of a copy must be a bucket and a key."));
     };
-    call.may(Right::Read, Resource::Object(call.service.buckets.owner, bucket, key))?;
-    find(call, bucket, key, version_id.as_deref())
+    call.may_read(Resource::Object(call.service.buckets.owner, bucket, key)).await?;
+    find(call, bucket, key, version_id.as_deref()).await
 }
 
 /// Opens the source of a copy, if it meets the conditions of the request. Returns its description, and the length and
@@ -74,7 +82,7 @@ pub(super) async fn open_source(
         }
         range_of(&found.payload).map(|range| (range.start, range))
     };
-    let (found, range, opened) = call.service.read(source(call, name)?, select).await?;
+    let (found, range, opened) = call.service.read(source(call, name).await?, select).await?;
     let length = range.end - range.start;
     Ok((found.payload, length, Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into())))))
 }
@@ -139,7 +147,7 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) {
 
 pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answer<dto::GetObjectOutput> {
     let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = input;
-    let found = find(call, &bucket, &key, version_id.as_deref())?;
+    let found = find(call, &bucket, &key, version_id.as_deref()).await?;
     let select = |found: &Found| select(call, found, range, part_number).map(|(headers, range)| (range.start, (headers, range)));
     let (_, (mut headers, range), opened) = call.service.read(found, select).await?;
     // `s3s` sets the headers that the query overrides.
@@ -158,13 +166,13 @@ pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answe
 
 pub(super) async fn head_object(call: &Call, input: dto::HeadObjectInput) -> Answer<dto::HeadObjectOutput> {
     let dto::HeadObjectInput { bucket, key, version_id, range, part_number, .. } = input;
-    let (headers, _) = select(call, &find(call, &bucket, &key, version_id.as_deref())?, range, part_number)?;
+    let (headers, _) = select(call, &find(call, &bucket, &key, version_id.as_deref()).await?, range, part_number)?;
     Ok(S3Response::with_headers(Default::default(), headers))
 }
 
 pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttributesInput) -> Answer<dto::GetObjectAttributesOutput> {
     let dto::GetObjectAttributesInput { bucket, key, version_id, max_parts, part_number_marker, .. } = input;
-    let Found { version, payload, .. } = find(call, &bucket, &key, version_id.as_deref())?;
+    let Found { version, payload, .. } = find(call, &bucket, &key, version_id.as_deref()).await?;
     let (system_metadata, limit) = (metadata_of(&payload), list::limit(max_parts)?);
     let object_parts = layout::parts(system_metadata, payload.size).map(|parts| {
         let total_parts_count = parts.len().try_into().ok();
@@ -192,5 +200,5 @@ pub(super) async fn get_object_attributes(call: &Call, input: dto::GetObjectAttr
 /// Objects keep no tags. The AWS CLI asks for them before it copies a large object.
 pub(super) async fn get_object_tagging(call: &Call, input: dto::GetObjectTaggingInput) -> Answer<dto::GetObjectTaggingOutput> {
     let dto::GetObjectTaggingInput { bucket, key, version_id, .. } = input;
-    find(call, &bucket, &key, version_id.as_deref()).map(|_| S3Response::new(Default::default()))
+    find(call, &bucket, &key, version_id.as_deref()).await.map(|_| S3Response::new(Default::default()))
 }

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{Object, TAG};
 use gossip_cdn_protocol::model::version::MAX_TEXT;
-use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::blobs::Arrived;
-use gossip_cdn_service::{media, objects};
+use gossip_cdn_service::buckets::RequiredBucket;
+use gossip_cdn_service::{Error, media, objects};
+use http1::StatusCode;
 use s3s::{S3Response, dto};
 
 use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
@@ -24,8 +27,8 @@ const MAX_DELETES: usize = 1000;
 const DELETES_AT_ONCE: usize = 64;
 
 /// The object and the media type that the headers of a request describe.
-pub(super) fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object, String), ApiError> {
-    call.bucket(bucket)?;
+pub(super) async fn described(call: &Call, bucket: &str, key: &str) -> Result<(Object, String), ApiError> {
+    call.bucket(bucket).await?;
     check_name(key, None)?;
     // The AWS SDK for JavaScript moves metadata into the query of a presigned URL. There it replaces a header.
     let query = call.parameter("X-Amz-Signature").into_iter().flat_map(|_| &call.parameters);
@@ -70,13 +73,16 @@ async fn put(
     system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
     object.system_metadata = system_metadata.clone();
     let expected = Preconditions::of(call);
-    let condition = expected.condition(call, &object.bucket, &object.key)?;
-    let written = call.service.buckets.put(Arrived::of_object(stored, media_type, object, call.principal()), condition).await;
-    written.map(|()| system_metadata).map_err(|error| unwritten(error, expected.tag.is_some()))
+    let is_implicit = call.service.settings.buckets.contains(&object.bucket);
+    let bucket = if is_implicit { RequiredBucket::CreatedBy(Principal::Admin) } else { RequiredBucket::Existing };
+    let arrived = Arrived::of_object(stored, media_type, object, call.principal());
+    let written = call.service.buckets.put(arrived, expected.options(call), bucket).await;
+    call.copies.set(Some(written.map_err(|error| unwritten(error, expected.tag.is_some()))?.copies));
+    Ok(system_metadata)
 }
 
 pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answer<dto::PutObjectOutput> {
-    let described = described(call, &input.bucket, &input.key)?;
+    let described = described(call, &input.bucket, &input.key).await?;
     let system_metadata = put(call, described, Intake::of_body(call, None).await?, chunks(input.body)).await?;
     Ok(S3Response::new(with_checksum!(system_metadata, PutObjectOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
 }
@@ -84,7 +90,7 @@ pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answe
 /// Reads the source like an upload. The store keeps equal bytes once, so the copy takes no room.
 pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Answer<dto::CopyObjectOutput> {
     let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = input;
-    let (mut object, mut media_type) = described(call, &bucket, &key)?;
+    let (mut object, mut media_type) = described(call, &bucket, &key).await?;
     let keeps_headers = metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE);
     let (payload, size, bytes) = read::open_source(call, &copy_source, |payload| {
         if keeps_headers && payload.object.as_ref().is_some_and(|source| source.bucket == bucket && source.key == key) {
@@ -110,29 +116,45 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
 async fn delete(call: &Call, bucket: &str, key: &str, version: Option<&str>, expected: Preconditions<'_>) -> Result<(), ApiError> {
     call.may(Right::Delete, Resource::Object(call.service.buckets.owner, bucket, key))?;
     check_name(key, version)?;
-    call.service.buckets.delete(&call.principal(), bucket, key, &expected.condition(call, bucket, key)?).await?;
-    Ok(())
+    let buckets = &call.service.buckets;
+    match buckets.delete(&call.principal(), bucket, buckets.id(bucket, key), &expected.options(call)).await {
+        Ok(_) | Err(Error::UnknownBlob | Error::Deleted(_) | Error::Precondition(None)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 pub(super) async fn delete_object(call: &Call, input: dto::DeleteObjectInput) -> Answer<dto::DeleteObjectOutput> {
     let dto::DeleteObjectInput { bucket, key, version_id, if_match_size: size, if_match_last_modified_time: modified, .. } = input;
-    call.bucket(&bucket)?;
+    call.bucket(&bucket).await?;
     delete(call, &bucket, &key, version_id.as_deref(), Preconditions { size, modified, ..Preconditions::of(call) }).await?;
     Ok(S3Response::new(Default::default()))
 }
 
 pub(super) async fn delete_objects(call: &Call, input: dto::DeleteObjectsInput) -> Answer<dto::DeleteObjectsOutput> {
     let (bucket, dto::Delete { objects, quiet }) = (&input.bucket, input.delete);
-    call.bucket(bucket)?;
+    call.bucket(bucket).await?;
     if objects.len() > MAX_DELETES {
         return Err(api_error!(MalformedXML, "One request may delete at most {MAX_DELETES} keys."));
     }
-    let one = async |dto::ObjectIdentifier { key, version_id, e_tag, size, last_modified_time: modified }| {
-        let expected = Preconditions { tag: e_tag.as_ref().map(dto::ETag::value), other_tag: None, size, modified };
-        (delete(call, bucket, &key, version_id.as_deref(), expected).await, Some(key), version_id)
-    };
-    let (mut outcomes, mut output) = (stream::iter(objects).map(one).buffered(DELETES_AT_ONCE), dto::DeleteObjectsOutput::default());
-    while let Some((outcome, key, version_id)) = outcomes.next().await {
+    let mut outcomes = Vec::with_capacity(objects.len());
+    for group in objects.chunks(DELETES_AT_ONCE) {
+        let deletes = group.iter().map(|dto::ObjectIdentifier { key, version_id, e_tag, size, last_modified_time }| {
+            let (tag, modified) = (e_tag.as_ref().map(dto::ETag::value), last_modified_time.clone());
+            delete(call, bucket, key, version_id.as_deref(), Preconditions { tag, other_tag: None, size: *size, modified })
+        });
+        outcomes.extend(join_all(deletes).await);
+        // Clients retry a request that fails, but not the keys that fail in a request that succeeds.
+        if outcomes.iter().any(|outcome| has_status(outcome, StatusCode::GATEWAY_TIMEOUT)) {
+            return Err(Error::Undecided.into());
+        }
+        if let Some(at) = outcomes.iter().position(|outcome| has_status(outcome, StatusCode::SERVICE_UNAVAILABLE)) {
+            let has_deleted = outcomes.iter().any(Result::is_ok);
+            return Err(outcomes.swap_remove(at).err().filter(|_| !has_deleted).unwrap_or_else(|| Error::Undecided.into()));
+        }
+    }
+    let mut output = dto::DeleteObjectsOutput::default();
+    for (outcome, dto::ObjectIdentifier { key, version_id, .. }) in outcomes.into_iter().zip(objects) {
+        let key = Some(key);
         match outcome {
             Ok(()) if quiet == Some(true) => {}
             Ok(()) => output.deleted.get_or_insert_default().push(dto::DeletedObject { key, version_id, ..Default::default() }),
@@ -143,4 +165,8 @@ pub(super) async fn delete_objects(call: &Call, input: dto::DeleteObjectsInput) 
         }
     }
     Ok(S3Response::new(output))
+}
+
+fn has_status(outcome: &Result<(), ApiError>, status: StatusCode) -> bool {
+    outcome.as_ref().is_err_and(|ApiError(error)| error.status_code() == Some(status))
 }

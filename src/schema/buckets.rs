@@ -1,7 +1,17 @@
 //! Response types of the bucket API.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+/// The consistency mode of a bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Consistency {
+    /// Reads and writes are linearizable. They need a majority of the voting nodes.
+    Strong,
+    /// Every node reads and writes on its own, even if it is cut off. Reads may be outdated, and writes may conflict.
+    Eventual,
+}
 
 /// A bucket.
 #[derive(Debug, Serialize, ToSchema)]
@@ -12,6 +22,8 @@ pub struct BucketResponse {
     pub url: String,
     /// When the bucket was created.
     pub created: String,
+    /// The bucket's consistency mode.
+    pub consistency: Consistency,
     /// Whether everybody may read all objects in the bucket.
     pub public: bool,
     /// The key prefixes under which everybody may read, if the bucket is not public as a whole.

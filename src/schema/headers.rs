@@ -1,8 +1,11 @@
-//! Formats `ETag` header values and normalizes `Content-Type` values.
+//! Headers that both APIs share: formats `ETag` values and normalizes `Content-Type` values.
 
 use std::borrow::Cow;
 
 use gossip_cdn_protocol::ContentHash;
+
+/// The header of a successful upload whose bytes are known to be on only one disk.
+pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");
 
 /// The entity tag of a payload.
 pub fn entity_tag(hash: &ContentHash) -> String {

@@ -1,4 +1,4 @@
-//! Request and response types of the membership and invitation API.
+//! Request and response types of the API for membership, invitations and recovery.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -44,6 +44,26 @@ pub struct MemberResponse {
 pub struct Introduction {
     /// The node's base URL, such as `http://127.0.0.1:7702`.
     pub address: String,
+}
+
+/// The result of a recovery from a lost majority, or of the check before it.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RecoveryResponse {
+    /// The number of voters before the recovery, or 0 if the node had no history.
+    pub voters: usize,
+    /// Those of them that are not known to be alive.
+    pub absent: Vec<AbsentVoter>,
+    /// The id of the new history, or null if the request was not confirmed.
+    pub history: Option<String>,
+}
+
+/// A voting node that is not known to be alive.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct AbsentVoter {
+    /// The node id.
+    pub id: String,
+    /// The node's last base URL, if it is known.
+    pub address: Option<String>,
 }
 
 /// An invitation to a closed network.

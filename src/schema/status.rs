@@ -114,7 +114,7 @@ pub struct EpochResponse {
     pub role: &'static str,
 }
 
-/// Statistics about a node's message history (message log).
+/// Statistics about a node's history: the log of messages and of writes to strong buckets.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HistoryResponse {
     /// The number of messages that this node has delivered.
@@ -127,6 +127,22 @@ pub struct HistoryResponse {
     pub slot: u64,
     /// The number of messages that this node has received but not yet delivered.
     pub pending: usize,
+    /// 0 for an original history. Each recovery from a lost majority chooses a higher number.
+    pub timeline: u16,
+    /// Whether this node's records may lack writes to strong buckets, until it has compared them with another node's.
+    pub catching_up: bool,
+    /// Whether it has looked in vain for a node with complete records to compare them with.
+    pub no_source: bool,
+    /// Whether a history in `apart` takes precedence, so that this node refuses requests for strong buckets.
+    pub superseded: bool,
+    /// Whether this node's disk is too full to apply further writes from the log.
+    pub full: bool,
+    /// The current period of the log of writes. A period lasts a minute, or less under heavy load.
+    pub period: u64,
+    /// The approximate size of the recent writes that this node keeps in its log, in bytes.
+    pub tail_bytes: u64,
+    /// The number of payloads that this node keeps for writes that are not decided yet.
+    pub pins: usize,
     /// The ids of other message histories, used by nodes that were in contact with this node in the last two minutes.
     pub apart: Vec<String>,
     /// The ids of the message histories that this node has left and archived.

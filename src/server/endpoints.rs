@@ -22,6 +22,11 @@ impl Ready {
     pub fn new(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(check))
     }
+
+    /// Why requests cannot be served, if that is so.
+    pub fn check(&self) -> Result<(), String> {
+        (self.0)()
+    }
 }
 
 /// The OpenAPI description, serialised once.
@@ -66,7 +71,7 @@ fn methods(item: &PathItem) -> Vec<Method> {
 ))]
 #[get("/healthz")]
 pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
-    match (ready.0)() {
+    match ready.check() {
         Ok(()) => plain("ok\n".to_owned()),
         Err(why) => plain(format!("degraded: {why}\n")),
     }
@@ -78,9 +83,18 @@ pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
     (status = 503, description = "The process cannot serve requests; `detail` gives the reason", content_type = "application/problem+json"),
 ))]
 #[get("/readyz")]
-pub async fn readyz(ready: Data<Ready>) -> Result<HttpResponse, Problem> {
-    (ready.0)().map_err(|why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", why).header("Retry-After", 1))?;
-    Ok(plain("ready\n".to_owned()))
+pub async fn readyz(readiness: Data<Ready>) -> Result<HttpResponse, Problem> {
+    readiness.check().map(|()| ready_response()).map_err(|why| not_ready("not-ready", why))
+}
+
+/// The answer to a readiness check that passes.
+pub fn ready_response() -> HttpResponse {
+    plain("ready\n".to_owned())
+}
+
+/// The answer to a readiness check that fails, with a code for programs and a sentence for people.
+pub fn not_ready(code: &'static str, why: String) -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, why).header("Retry-After", 1)
 }
 
 /// Returns the OpenAPI description of this API.

@@ -41,6 +41,7 @@ pub use self::denial::Denial;
 pub use self::keys::KeyRequest;
 pub use self::principal::{Principal, Shared};
 pub use self::throttle::{FAILED_LOGINS, Throttle};
+use crate::barriers::Freshness;
 use crate::buckets::{Bucket, BucketConfig};
 use crate::{Error, Service};
 
@@ -81,6 +82,24 @@ impl Service {
             Err(_) if right == Right::Read && self.is_public_but_not_listable(resource)? => Err(Denial::NotListable.into()),
             verdict => Ok(verdict?),
         }
+    }
+
+    /// Authorizes a request whose answer depends on the stored state of the resource, and passes the barrier that it
+    /// needs. The decision rests on records that are as fresh as the answer.
+    pub async fn authorize_fresh(
+        &self,
+        principal: &Principal,
+        freshness: &Freshness,
+        right: Right,
+        resource: Resource<'_>,
+    ) -> Result<Exposure, Error> {
+        let verdict = self.authorize(principal, right, resource);
+        let is_outdated = match verdict {
+            Ok(_) => self.barriers.before_read(freshness, resource).await?,
+            Err(Error::Denied(_)) => self.barriers.after_refusal(freshness, resource).await?,
+            Err(_) => false,
+        };
+        if is_outdated { self.authorize(principal, right, resource) } else { verdict }
     }
 
     /// Whether the principal has the right on the resource.

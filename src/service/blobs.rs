@@ -7,12 +7,12 @@
 //! | file | contents |
 //! |---|---|
 //! | `put` | uploads |
-//! | `create_only` | keys that may add blobs, but not replace them |
-//! | `write` | conditional writes, deletes, restores, and waiting for replication |
+//! | `write` | the options of a write, deletes, restores, and waiting for replication |
+//! | `names` | the names by which a repeated request takes effect only once |
 //! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
 
 mod buffers;
-mod create_only;
+mod names;
 mod open;
 mod put;
 mod stream;
@@ -29,7 +29,8 @@ use prometheus_client::metrics::counter::Counter;
 pub use self::open::Opened;
 pub(crate) use self::open::{LOOK, NEWS};
 pub use self::put::Arrived;
-pub use self::write::{Condition, Copies};
+pub use self::write::{Copies, WriteOptions};
+use crate::barriers::Barriers;
 use crate::quota::Quotas;
 
 /// The blob operations of a node.
@@ -38,10 +39,11 @@ pub struct Blobs {
     store: Store,
     driver: Handle,
     /// Finishes writes even if the client is gone.
-    tasks: Tasks,
+    pub(crate) tasks: Tasks,
     limits: Limits,
     pub(crate) uploads: Pool,
-    creating: create_only::Creating,
+    pub(crate) barriers: Barriers,
+    undecided: names::UndecidedRequests,
     /// The quotas that writes are checked against.
     pub quotas: Quotas,
     /// The counters of the traffic.
@@ -75,14 +77,16 @@ pub struct Counts {
 impl Blobs {
     /// Makes the blob operations of a store, whose core is behind `driver`.
     pub fn new(store: Store, driver: Handle, tasks: Tasks, limits: Limits) -> Self {
+        let barriers = Barriers::new(store.clone(), driver.clone());
         Self {
-            quotas: Quotas::new(store.clone(), driver.clone()),
+            quotas: Quotas::new(store.clone(), driver.clone(), barriers.clone()),
+            barriers,
             store,
             driver,
             tasks,
             uploads: Pool::new(limits.max_uploads),
             limits,
-            creating: Arc::default(),
+            undecided: Default::default(),
             counts: Arc::default(),
         }
     }

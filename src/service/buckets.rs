@@ -1,39 +1,38 @@
 //! The bucket operations that all APIs share. Each object is stored as a blob, using [`crate::blobs`].
 //!
-//! A bucket's settings are stored as an ordinary object with the empty key. Creating and removing buckets needs no
-//! consensus, so these operations can race:
+//! A bucket's settings are stored as an ordinary object with the empty key.
 //!
-//! 1. A bucket exists while it has settings or an object. So if one node removes a bucket while another accepts an
-//!    upload into it, the bucket remains, with the default settings.
-//! 2. If two nodes create the same bucket concurrently, the result is one bucket, because both nodes write the same
-//!    settings object.
-//! 3. A new node may create or remove a bucket before it learns of the bucket's settings. That does not reset them:
-//!    among concurrent versions, changed settings take precedence. A node also never overwrites settings that arrived
-//!    after it read them; it reads them again instead.
-//! 4. An object written through this module, as S3 uploads are, is acknowledged only when it is durable on a second
-//!    node, provided that another live node can store it.
+//! 1. Creating, changing and removing a bucket are ordered writes in both modes. Each reads the settings after a
+//!    barrier, and writes them only if they are still the same (compare-and-swap).
+//! 2. A bucket is removed, or becomes strong, only if it is empty at that point of the log.
+//! 3. A bucket exists while it has settings or an object. So a late write brings a removed eventual bucket back, as a
+//!    private one.
+//! 4. Settings can still be concurrent, after two histories have met or among the nodes of a guest without a vote. The
+//!    stricter ones then apply: see `config`.
 
 mod config;
+mod objects;
 
 use std::time::Duration;
 
-use futures_util::future::join;
 use futures_util::stream;
-use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, VersionId, WallTime};
+use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, WallTime};
 use gossip_cdn_store::{KeyPage, KeyQuery, RECORD_OVERHEAD, Store};
 
 pub use self::config::BucketConfig;
 use self::config::StoredSettings;
+pub use self::objects::RequiredBucket;
 use crate::auth::{Denial, Principal, Resource};
-use crate::blobs::{Arrived, Blobs, Condition, Copies};
+use crate::barriers::Freshness;
+use crate::blobs::{Arrived, Blobs, WriteOptions};
 use crate::{Error, Service};
 
 /// How many times a change of the settings is tried if concurrent writes keep changing them first.
-const EDIT_TRIES: usize = 500;
+const EDIT_TRIES: usize = 100;
 /// The pause between two tries. The other write needs about one fsync to become readable.
 const EDIT_PAUSE: Duration = Duration::from_millis(10);
 
@@ -41,6 +40,9 @@ const EDIT_PAUSE: Duration = Duration::from_millis(10);
 enum Edit {
     Keep,
     Write(Object),
+    /// Write it, if the bucket is empty.
+    WriteIfEmpty(Object),
+    /// Delete it, if the bucket is empty.
     Delete,
 }
 
@@ -62,6 +64,8 @@ pub struct Bucket {
     pub created: WallTime,
     /// Its settings.
     pub config: BucketConfig,
+    /// Distinguishes it from earlier buckets of the same name.
+    pub(crate) incarnation: Stamp,
 }
 
 impl Bucket {
@@ -72,20 +76,27 @@ impl Bucket {
 
     fn with(store: &Store, owner: OwnerId, name: &str, stored: StoredSettings) -> Result<Option<Self>, StoreError> {
         let created = if stored.created.is_some() { stored.created } else { first_stamp(store, owner, name)?.map(|stamp| stamp.wall()) };
-        Ok(created.map(|created| Self { name: name.to_owned(), created, config: stored.config }))
+        Ok(created.map(|created| Self { name: name.to_owned(), created, config: stored.config, incarnation: stored.incarnation }))
     }
 }
 
 impl Service {
-    /// Like [`Buckets::list`], but only the buckets in which the principal's key has a right.
-    pub fn buckets_of(&self, principal: &Principal, prefix: &str, after: &str, limit: usize) -> Result<Vec<Bucket>, Error> {
+    /// Like [`Buckets::list`], but as fresh as the request needs, and only the buckets in which its key has a right.
+    pub async fn buckets_of(
+        &self,
+        principal: &Principal,
+        freshness: &Freshness,
+        (prefix, after, limit): (&str, &str, usize),
+    ) -> Result<Vec<Bucket>, Error> {
+        principal.require_key()?;
         // No permission names the empty bucket, so this check succeeds only for a key that covers all buckets.
-        let Some(key) = principal.issued_key().filter(|_| principal.check(Right::Read, Resource::PartOf("")).is_err()) else {
-            principal.require_key()?;
-            return Ok(self.buckets.list(prefix, after, limit)?);
+        let limited = principal.issued_key().filter(|_| principal.check(Right::Read, Resource::PartOf("")).is_err());
+        let read = || {
+            let Some(key) = limited else { return self.buckets.list(prefix, after, limit) };
+            let names = key.scope.buckets().into_iter().filter(|name| name.starts_with(prefix) && *name > after);
+            names.filter_map(|name| self.buckets.bucket(name).transpose()).take(limit).collect()
         };
-        let names = key.scope.buckets().into_iter().filter(|name| name.starts_with(prefix) && *name > after);
-        Ok(names.filter_map(|name| self.buckets.bucket(name).transpose()).take(limit).collect::<Result<_, _>>()?)
+        self.barriers.list(freshness, None, read).await
     }
 }
 
@@ -111,12 +122,22 @@ impl Buckets {
         Ok(record.winner().and_then(|winner| Some((winner.stamp, winner.content.payload()?.clone()))))
     }
 
-    /// A page of a bucket's keys. It is empty if there is no such bucket.
-    pub fn keys(&self, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, StoreError> {
-        self.store.objects(self.owner, bucket, query)
+    /// A page of a bucket's keys, as fresh as the request needs. It is empty if there is no such bucket.
+    pub async fn keys(&self, freshness: &Freshness, bucket: &str, query: KeyQuery<'_>) -> Result<KeyPage, Error> {
+        let listing = Resource::Listing(self.owner, bucket, query.prefix);
+        self.blobs.barriers.list(freshness, Some(listing), || self.store.objects(self.owner, bucket, query)).await
     }
 
-    /// The bucket of that name.
+    /// The bucket of that name. If this node does not know it, the request passes its barrier and looks again.
+    pub async fn find(&self, freshness: &Freshness, name: &str) -> Result<Bucket, Error> {
+        if let Some(bucket) = self.bucket(name)? {
+            return Ok(bucket);
+        }
+        self.blobs.barriers.after_miss(freshness, Resource::Listing(self.owner, name, "")).await?;
+        self.bucket(name)?.ok_or(Error::UnknownBucket)
+    }
+
+    /// The bucket of that name, according to this node.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
         Bucket::read(&self.store, self.owner, name)
     }
@@ -126,22 +147,36 @@ impl Buckets {
         self.store.buckets(self.owner, prefix, after, limit)?.iter().filter_map(|name| self.bucket(name).transpose()).collect()
     }
 
-    /// Creates a private bucket, unless it exists. Returns whether it is new.
-    pub async fn make(&self, author: &Principal, name: &str) -> Result<bool, Error> {
+    /// Creates a private, strong bucket if this node does not know one of that name.
+    pub async fn make_if_unknown(&self, author: &Principal, name: &str) -> Result<(), Error> {
+        if self.bucket(name)?.is_none() {
+            Box::pin(self.make(author, name, |_| ())).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a bucket, unless it exists. It is private and strong, unless `change` alters its settings. Returns
+    /// whether it is new.
+    pub async fn make(&self, author: &Principal, name: &str, change: impl Fn(&mut BucketConfig)) -> Result<bool, Error> {
+        // Some clients create their bucket before every upload. That must not stop an eventual bucket in a minority.
+        if self.blobs.barriers.is_strong(Resource::Bucket(name))? {
+            self.blobs.barriers.pass().await?;
+        }
         if self.bucket(name)?.is_some() {
             return Ok(false);
         }
         self.blobs.quotas.charge(author, RECORD_OVERHEAD + name.len() as u64).await?;
-        let decide = |stored: StoredSettings| {
-            Ok(if stored.created.is_some() {
-                Edit::Keep
-            } else if stored.config == BucketConfig::default() {
-                Edit::Write(Object::new(name, ""))
-            } else {
-                // A node that did not know these settings removed the bucket. Reading takes the earlier of this
-                // creation time and the time of the write.
-                Edit::Write(Object { system_metadata: stored.config.encode(WallTime(u64::MAX)), ..Object::new(name, "") })
-            })
+        self.write_first_settings(name, change).await
+    }
+
+    /// Writes the settings of a bucket, unless it has live ones. Returns whether it wrote them.
+    async fn write_first_settings(&self, name: &str, change: impl Fn(&mut BucketConfig)) -> Result<bool, Error> {
+        let decide = |StoredSettings { mut config, created, incarnation, .. }| {
+            if created.is_some() {
+                return Ok(Edit::Keep);
+            }
+            change(&mut config);
+            Ok(Edit::Write(Object { system_metadata: config.encode_new(incarnation), ..Object::new(name, "") }))
         };
         self.edit(name, decide).await
     }
@@ -149,94 +184,78 @@ impl Buckets {
     /// Changes the settings of a bucket. `change` may run more than once. If it fails, nothing is written.
     pub async fn configure(&self, name: &str, change: impl Fn(&mut BucketConfig) -> Result<(), Error>) -> Result<(), Error> {
         let decide = |stored| {
-            let Bucket { created, mut config, .. } = Bucket::with(&self.store, self.owner, name, stored)?.ok_or(Error::UnknownBucket)?;
+            let bucket = Bucket::with(&self.store, self.owner, name, stored)?.ok_or(Error::UnknownBucket)?;
+            let mut config = bucket.config.clone();
             change(&mut config)?;
-            let settings = Object { system_metadata: config.encode(created), ..Object::new(name, "") };
+            let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
+            let settings = Object { system_metadata: config.encode(bucket.created, bucket.incarnation), ..Object::new(name, "") };
             settings.validate().map_err(Error::Object)?;
-            Ok(Edit::Write(settings))
+            Ok(if becomes_strong { Edit::WriteIfEmpty(settings) } else { Edit::Write(settings) })
         };
-        self.edit(name, decide).await.map(drop)
+        self.blobs.barriers.pass().await?;
+        match self.edit(name, decide).await {
+            Err(Error::BucketNotEmpty) => {
+                let why = "Only an empty bucket can become strong. Create a new bucket, and copy the objects into it.";
+                Err(Error::Conflict("bucket-not-empty", why.to_owned()))
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Removes an empty bucket. Its settings are removed too, so unless they are the defaults, the author needs the
     /// admin right.
     pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
         let decide = |stored: StoredSettings| {
-            if first_stamp(&self.store, self.owner, name)?.is_some() {
-                return Err(Error::BucketNotEmpty);
-            }
+            self.check_empty(name)?;
             stored.created.ok_or(Error::UnknownBucket)?;
             let may = stored.config == BucketConfig::default() || author.check(Right::Admin, Resource::Bucket(name)).is_ok();
             if may { Ok(Edit::Delete) } else { Err(Denial::HasSettings.into()) }
         };
+        self.blobs.barriers.pass().await?;
         self.edit(name, decide).await.map(drop)
     }
 
-    /// Publishes a payload under the key that it names, and waits until it is visible and has its second copy.
-    pub async fn put(&self, arrived: Arrived, condition: Condition) -> Result<(), Error> {
-        for written in self.publish(arrived, condition).await? {
-            self.acknowledge(written.blob, written.version).await?;
-        }
-        Ok(())
+    fn check_empty(&self, name: &str) -> Result<(), Error> {
+        first_stamp(&self.store, self.owner, name)?.map_or(Ok(()), |_| Err(Error::BucketNotEmpty))
     }
 
-    /// Waits for the winner of a key as [`Self::put`] does, for a repeated request whose earlier attempt wrote it.
-    pub async fn confirm(&self, bucket: &str, key: &str) -> Result<(), Error> {
-        let blob = self.id(bucket, key);
-        let winner = self.store.blob(blob)?.and_then(|record| record.winner().map(Version::id));
-        self.acknowledge(blob, winner.ok_or(Error::UnknownBlob)?).await
-    }
-
-    /// Deletes a key, and waits until the live members know that. Returns whether it was there.
-    pub async fn delete(&self, author: &Principal, bucket: &str, key: &str, condition: &Condition) -> Result<bool, Error> {
-        let blob = self.id(bucket, key);
-        let was_there = match self.blobs.delete(author, blob, condition).await {
-            Ok(_) => true,
-            Err(Error::Deleted(_) | Error::Precondition(None)) => false,
-            Err(Error::UnknownBlob) => return Ok(false),
-            Err(error) => return Err(error),
-        };
-        self.blobs.make_visible(blob).await;
-        Ok(was_there)
-    }
-
-    async fn publish(&self, arrived: Arrived, condition: Condition) -> Result<Vec<Written>, Error> {
-        let blob = arrived.object.as_ref().map(|object| self.id(&object.bucket, &object.key));
-        self.blobs.publish(blob, vec![arrived], condition, Copies::HERE).await
-    }
-
-    /// Waits until the live members serve a version, and until it has its second copy.
-    async fn acknowledge(&self, blob: BlobId, version: VersionId) -> Result<(), Error> {
-        join(self.blobs.make_visible(blob), self.blobs.replicate(blob, version)).await.1
-    }
-
-    /// Reads the settings of a bucket and applies what `decide` returns, atomically at this node. Waits until the live
-    /// members know the result. Returns whether anything was written.
+    /// Reads the settings of a bucket and applies what `decide` returns, atomically. The caller has passed a barrier.
+    /// Waits until the live members know the result. Returns whether anything was written.
     async fn edit(&self, name: &str, decide: impl Fn(StoredSettings) -> Result<Edit, Error>) -> Result<bool, Error> {
         let blob = self.id(name, "");
-        for _ in 0..EDIT_TRIES {
+        for tries_left in (0..EDIT_TRIES).rev() {
             let stored = StoredSettings::read(&self.store, self.owner, name)?;
-            let unchanged = Condition::unchanged(stored.clock.clone());
-            let written = match decide(stored)? {
+            let unchanged = Condition(vec![Precondition::Clock(stored.clock.clone())]);
+            let empty = unchanged.clone().and(Precondition::BucketIsEmpty(name.to_owned()));
+            let (settings, condition) = match decide(stored)? {
                 Edit::Keep => return Ok(false),
-                Edit::Write(settings) => Box::pin(self.write_settings(settings, unchanged)).await,
-                Edit::Delete => self.blobs.delete(&Principal::Admin, blob, &unchanged).await.map(drop),
+                Edit::Write(settings) => (Some(settings), unchanged),
+                // The coordinator may not have heard yet of this node's objects in an eventual bucket.
+                Edit::WriteIfEmpty(settings) => self.check_empty(name).map(|()| (Some(settings), empty))?,
+                Edit::Delete => (None, empty),
             };
-            if !matches!(written, Err(Error::Precondition(_) | Error::Deleted(_))) {
-                written?;
-                self.blobs.make_visible(blob).await;
-                return Ok(true);
+            match Box::pin(self.write_settings(blob, settings, condition)).await {
+                Ok(()) => {
+                    self.blobs.make_visible(blob).await;
+                    return Ok(true);
+                }
+                Err(Error::Precondition(_) | Error::Deleted(_)) => {}
+                // It may not have heard of this node's deletes either.
+                Err(Error::BucketNotEmpty) if tries_left > 0 => {}
+                Err(error) => return Err(error),
             }
             tokio::time::sleep(EDIT_PAUSE).await;
         }
         Err(Error::Busy(1, "Other requests are changing this bucket at the same time. Try again.".to_owned()))
     }
 
-    /// Settings have no bytes, so every member that serves them has a full copy.
-    async fn write_settings(&self, settings: Object, condition: Condition) -> Result<(), Error> {
+    /// Writes or deletes the settings. They have no bytes, so every member that serves them has a full copy.
+    async fn write_settings(&self, blob: BlobId, settings: Option<Object>, condition: Condition) -> Result<(), Error> {
+        let options = WriteOptions { condition, ..WriteOptions::default() };
+        let Some(settings) = settings else { return self.blobs.delete(&Principal::Admin, blob, &options).await.map(drop) };
         let stored = self.blobs.receive::<Error>(stream::empty()).await?;
         let arrived = Arrived::of_object(stored, "application/x-directory".to_owned(), settings, Principal::Admin);
-        self.publish(arrived, condition).await.map(drop)
+        self.blobs.publish(Some(blob), vec![arrived], options).await.map(drop)
     }
 }
 

@@ -2,11 +2,13 @@
 //!
 //! Each error has a kind, a code and a message. An API maps the [`ErrorKind`] to an HTTP status. The code is a stable
 //! identifier for programs. The message tells the user what happened and what to do.
+//!
+//! A write that fails has changed nothing, unless the kind of its error is [`ErrorKind::Undecided`].
 
 use std::{fmt, io};
 
 use gossip_cdn_protocol::history::message::MAX_BODY;
-use gossip_cdn_protocol::io::{NoHolder, WriteError};
+use gossip_cdn_protocol::io::{NoHolder, Unavailable, WriteError};
 use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE};
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
@@ -72,12 +74,16 @@ pub enum Error {
     TooManyUploads,
     /// Another limit is reached. Has the seconds after which to retry, and a sentence.
     Busy(u32, String),
-    /// No quorum could be asked to decide a conditional write.
-    NoMajority,
-    /// A conditional write may still succeed.
+    /// This node cannot order a write, or cannot tell what the latest state is.
+    Unavailable(Unavailable),
+    /// An ordered write may still take effect.
     Undecided,
-    /// The write is durable on this node only, although another node would keep it.
+    /// No other node took the bytes of a write, so it was not made.
     NoSecondCopy,
+    /// A write in an eventual bucket is durable on this node only, although another node would keep it.
+    Unreplicated,
+    /// The other nodes have no room for a write.
+    NetworkFull,
     /// The payload is not here, and there is no space to fetch it.
     NoRoom,
     /// No holder of the payload could be reached.
@@ -198,14 +204,17 @@ impl Error {
             Self::NoPlace(why) => (K::Full, "no-place", why.to_string()),
             Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This client has used up its share of the node's limit on concurrent uploads (--max-uploads); try again later.".into()),
             Self::Busy(seconds, why) => (K::Busy(*seconds), "busy", why.clone()),
-            Self::NoMajority => (K::Unavailable(1), "no-majority", "This node cannot reach a majority of the voting \
-             nodes, which a conditional write requires; nothing was written. Try again later or on another node, or \
-             run `gossip-cdn doctor` to find the cause.".into()),
-            Self::Undecided => (K::Undecided, "undecided", "The outcome of this conditional write is not known yet; it may still succeed. Retry with the same Idempotency-Key to \
-                 learn the result.".into()),
-            Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
+            Self::Unavailable(why) => describe_unavailable(*why),
+            Self::Undecided => (K::Undecided, "undecided", "The outcome of this write is not known yet; it may still take effect. Repeat the request, with the \
+                 same Idempotency-Key if it had one, to learn the result. If this continues, run `gossip-cdn doctor`.".into()),
+            Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "This request changed nothing, because no other node has confirmed a copy in time. Try \
+                 again, or run `gossip-cdn doctor` to find the cause. To accept writes on one disk, run `gossip-cdn settings copies=1`.".into()),
+            Self::Unreplicated => (K::Undecided, "unreplicated", "The object is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
+            Self::NetworkFull => (K::Full, "network-full", "Nothing was written, because no other node has room for a second copy, or most voting nodes are \
+                 out of space. Delete something or add space; `gossip-cdn doctor` shows which nodes are full.".into()),
             Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no copy of the file and no disk space to fetch one; download it from another node.".into()),
-            Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file yet and cannot reach a node that has one; try again later.".into()),
+            Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file and cannot reach a node that has one; try again later. `gossip-cdn ls --lost` lists the \
+                 files that no live node has.".into()),
             Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \
@@ -231,6 +240,44 @@ impl Error {
             Self::Disk(cause) => Some(cause),
             _ => None,
         }
+    }
+}
+
+fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
+    let (seconds, code, sentence) = match why {
+        Unavailable::NoMajority => (
+            1,
+            "no-majority",
+            "This node cannot reach a majority of the voting nodes, which strong buckets and conditional writes require. Try again \
+             later or on another node, or run `gossip-cdn doctor`. If most nodes are lost for good, run `gossip-cdn recover`.",
+        ),
+        Unavailable::NoHistory => (
+            5,
+            "no-history",
+            "This network has not chosen its voting nodes yet, which strong buckets and conditional writes require. If this \
+             continues, run `gossip-cdn recover` on one node.",
+        ),
+        Unavailable::Superseded => (
+            5,
+            "other-history",
+            "This node belongs to another history than the rest of its network. Use another node, or run `gossip-cdn doctor`, which \
+             shows the `gossip-cdn adopt-history` command for this one.",
+        ),
+        Unavailable::CatchingUp => (1, "catching-up", "This node is catching up with the others. Try again soon, or on another node."),
+        Unavailable::DiskFull => (
+            5,
+            "behind-full-disk",
+            "This node's disk is too full to follow the latest writes. Use another node, or free some space on this one.",
+        ),
+        Unavailable::Busy => return (ErrorKind::Busy(1), "busy", "Too many requests are waiting for other nodes; try again later.".into()),
+        Unavailable::Stopping => return Error::Stopped.describe(),
+    };
+    (ErrorKind::Unavailable(seconds), code, format!("{sentence} This request changed nothing."))
+}
+
+impl From<Unavailable> for Error {
+    fn from(why: Unavailable) -> Self {
+        Self::Unavailable(why)
     }
 }
 
@@ -337,7 +384,12 @@ impl From<WriteError> for Error {
             WriteError::NoPlace(why) => Self::NoPlace(why),
             WriteError::NotHere(_) => Self::NoHolder,
             WriteError::Object(error) => Self::Object(error),
-            WriteError::NoMajority => Self::NoMajority,
+            WriteError::Exists => Denial::Exists.into(),
+            WriteError::NoBucket => Self::UnknownBucket,
+            WriteError::BucketNotEmpty => Self::BucketNotEmpty,
+            WriteError::NoRoom => Self::NetworkFull,
+            WriteError::NoSecondCopy => Self::NoSecondCopy,
+            WriteError::Unavailable(why) => Self::Unavailable(why),
             WriteError::Undecided => Self::Undecided,
             WriteError::Busy => Self::Busy(1, "Too many writes are waiting for the disk; try again later.".to_owned()),
             WriteError::StampsExhausted => {

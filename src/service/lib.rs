@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`auth`] | authentication and authorization |
 //! | [`quota`] | limits on what a bucket may hold and a key may write |
+//! | [`barriers`] | when a read must first bring the local store up to date |
 //! | [`read`], [`preconditions`] | finding a version and its bytes; conditional reads |
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
@@ -15,6 +16,7 @@
 //! | [`network`] | queries about other nodes, replication and capacity |
 
 pub mod auth;
+pub mod barriers;
 pub mod blobs;
 pub mod buckets;
 mod error;
@@ -38,6 +40,7 @@ use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
 
 use self::auth::AuthState;
+use self::barriers::Barriers;
 use self::blobs::Blobs;
 use self::buckets::Buckets;
 pub use self::error::{Error, ErrorKind};
@@ -55,6 +58,8 @@ pub struct Service {
     pub peers: Peers,
     /// The operator's settings.
     pub settings: Arc<Settings>,
+    /// The read barriers.
+    pub barriers: Barriers,
     /// The blob operations.
     pub blobs: Blobs,
     /// The buckets of this node's owner.
@@ -89,6 +94,7 @@ impl Service {
             store: store.clone(),
             driver: driver.clone(),
             settings: Arc::clone(&settings),
+            barriers: blobs.barriers.clone(),
             blobs: blobs.clone(),
             buckets: buckets.clone(),
             multipart: multipart.clone(),

@@ -10,6 +10,7 @@
 //! 4. An unfinished upload and its parts count towards the quotas of the bucket and the key.
 //! 5. Each unfinished upload holds a permit of the client that began it. The plan on disk names that client, so a
 //!    restart does not reset its share.
+//! 6. An upload completes only into the bucket in which it began, not into a later one of the same name.
 //!
 //! An upload that receives no part for a week is removed by [`crate::jobs`].
 
@@ -19,7 +20,7 @@ use std::{fmt, io};
 
 use gossip_cdn_protocol::model::grant::IssuedKey;
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::Object;
+use gossip_cdn_protocol::model::object::{Object, UPLOAD};
 use gossip_cdn_protocol::{NodeId, Payload, WallTime};
 use gossip_cdn_server::clock;
 use gossip_cdn_server::pool::{Client, Permit, Pool};
@@ -29,20 +30,28 @@ use tokio::sync::{Mutex, OnceCell, OwnedMutexGuard};
 use uuid::Uuid;
 
 use crate::Error;
-use crate::auth::Principal;
-use crate::blobs::{Arrived, Blobs, Condition};
-use crate::buckets::Buckets;
+use crate::auth::{Principal, Resource};
+use crate::barriers::Freshness;
+use crate::blobs::{Arrived, Blobs, WriteOptions};
+use crate::buckets::{Buckets, RequiredBucket};
 use crate::quota::Demand;
 
 /// The highest number of a part, as in S3.
 pub const MAX_PARTS: u16 = 10_000;
 /// Most unfinished uploads at one node. A guess: a list reads them all.
 const MAX_UPLOADS: usize = 10_000;
-/// The entry of an object's system metadata that names its upload.
-pub(crate) const UPLOAD: &str = "upload";
 
 /// The system metadata of an object: its entity tag, checksum and parts.
 type Metadata = BTreeMap<String, String>;
+
+/// The object that an upload has become.
+#[derive(Debug)]
+pub struct Completed {
+    /// Its entity tag, checksum and parts.
+    pub system_metadata: Metadata,
+    /// On how many nodes it is known to be durable.
+    pub copies: usize,
+}
 
 /// The name of an upload. It tells other nodes where its parts go.
 #[derive(Debug, Clone, Copy)]
@@ -103,7 +112,10 @@ impl MultipartUploads {
             Client::Links(key) => Some(ChargedKey { key, is_presigned: true }),
             Client::Everybody | Client::Address(_) | Client::Node(_) => None,
         };
-        let plan = Plan { object, media_type, begun, charged_to };
+        let freshness = Freshness::latest();
+        self.blobs.barriers.before_read(&freshness, Resource::Bucket(&object.bucket)).await?;
+        let incarnation = self.buckets.find(&freshness, &object.bucket).await?.incarnation;
+        let plan = Plan { object, media_type, begun, charged_to, incarnation };
         let random: [u8; 10] = clock::random_bytes().map_err(Error::internal)?;
         let upload = uuid::Builder::from_unix_timestamp_millis(begun.0, &random).into_uuid();
         let permits = Arc::clone(self.permits().await.map_err(upload_error)?);
@@ -112,7 +124,7 @@ impl MultipartUploads {
             Error::Busy(1, format!("{limit} Complete or abort some."))
         })?;
         // If the bucket has no room for another object, the client should learn that before it sends the parts.
-        drop(self.blobs.quotas.reserve(self.blobs.quotas.demand_of(&plan.object))?);
+        drop(self.blobs.quotas.reserve(self.blobs.quotas.demand_of(&plan.object)).await?);
         let (demand, files) = (Demand::new(&plan.object.bucket, Destination::Upload(upload), plan.cost()), self.store.multipart(upload));
         let write = async move { files.begin(plan).await.map(|()| drop(permits.lock().insert(upload, permit))) };
         self.within_quotas(author, demand, write).await?;
@@ -175,7 +187,7 @@ impl MultipartUploads {
         demand: Demand,
         write: impl Future<Output = io::Result<()>> + Send + 'static,
     ) -> Result<(), Error> {
-        let (cost, space) = (demand.bytes(), self.blobs.quotas.reserve(demand)?);
+        let (cost, space) = (demand.bytes(), self.blobs.quotas.reserve(demand).await?);
         self.blobs.quotas.charge(author, cost).await?;
         let writing = self.tasks.spawn(async move {
             let _space = space;
@@ -209,13 +221,25 @@ impl MultipartUploads {
         lock.lock_owned()
     }
 
-    /// The metadata of the key's object, if an earlier request made it from that upload.
-    pub async fn completed(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Metadata>, Error> {
-        let object = self.buckets.object(bucket, key)?.and_then(|(_, payload)| payload.object);
-        let Some(object) = object.filter(|object| object.system_metadata.get(UPLOAD) == Some(&upload.to_string())) else { return Ok(None) };
-        self.buckets.confirm(bucket, key).await?;
+    /// The key's object, if an earlier request made it from that upload.
+    pub async fn completed(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Completed>, Error> {
+        let Some(system_metadata) = self.object_of(upload, bucket, key).await? else { return Ok(None) };
+        let copies = self.buckets.confirm(bucket, key).await?;
         self.remove_completed(&self.store.multipart(upload)).await;
-        Ok(Some(object.system_metadata))
+        Ok(Some(Completed { system_metadata, copies }))
+    }
+
+    /// Whether the key's object was made from an upload that began at another node. If so, [`Self::completed`] works
+    /// without that node.
+    pub async fn is_completed(&self, upload: Uuid, bucket: &str, key: &str) -> Result<bool, Error> {
+        Ok(self.object_of(upload, bucket, key).await?.is_some())
+    }
+
+    /// The system metadata of the key's object, if it was made from that upload.
+    async fn object_of(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Metadata>, Error> {
+        self.blobs.barriers.before_read(&Freshness::latest(), Resource::Bucket(bucket)).await?;
+        let object = self.buckets.object(bucket, key)?.and_then(|(_, payload)| payload.object);
+        Ok(object.map(|object| object.system_metadata).filter(|metadata| metadata.get(UPLOAD) == Some(&upload.to_string())))
     }
 
     /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
@@ -224,20 +248,21 @@ impl MultipartUploads {
         client: Client,
         (upload, lock): (Multipart, OwnedMutexGuard<()>),
         size: u64,
-        condition: Condition,
+        options: WriteOptions,
         join: impl Future<Output = Result<Arrived, Error>> + Send + 'static,
-    ) -> Result<Metadata, Error> {
+    ) -> Result<Completed, Error> {
         self.blobs.check_size(size)?;
         let (permit, uploads) = (self.blobs.admit(client, size).await?, self.clone());
         let work = self.tasks.spawn(async move {
             let _held = (lock, permit);
+            let bucket = RequiredBucket::Incarnation(upload.plan().await.map_err(upload_error)?.incarnation);
             let mut arrived = join.await?;
             let metadata = &mut arrived.object.get_or_insert_default().system_metadata;
             metadata.insert(UPLOAD.to_owned(), upload.id.to_string());
-            let metadata = metadata.clone();
-            uploads.buckets.put(arrived, condition).await?;
+            let system_metadata = metadata.clone();
+            let copies = uploads.buckets.put(arrived, options, bucket).await?.copies;
             uploads.remove_completed(&upload).await;
-            Ok(metadata)
+            Ok(Completed { system_metadata, copies })
         });
         work.await.map_err(|_| Error::Stopped)?
     }

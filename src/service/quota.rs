@@ -8,6 +8,7 @@
 //!    so the concurrent writes at one node cannot exceed a quota together.
 //! 3. Nodes do not coordinate. A node learns of the writes at other nodes by gossip, so writes at several nodes can
 //!    exceed a quota by what those nodes accept in the meantime.
+//! 4. A strong bucket refuses a write only after a read barrier, because another node may have made room.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::Error;
-use crate::auth::Principal;
+use crate::auth::{Principal, Resource};
+use crate::barriers::Barriers;
 use crate::buckets::{Bucket, BucketConfig, own_owner};
 
 /// An upload that announces at most this many bytes gets only the exact check. Receiving it costs little.
@@ -34,6 +36,7 @@ const SMALL: u64 = 64 << 10;
 pub struct Quotas {
     store: Store,
     driver: Handle,
+    barriers: Barriers,
     owner: OwnerId,
     /// The running writes into buckets that have a quota: at most one for each request in flight.
     reserved: Arc<Mutex<Vec<Arc<Demand>>>>,
@@ -71,8 +74,8 @@ enum Limit {
 }
 
 impl Quotas {
-    pub(crate) fn new(store: Store, driver: Handle) -> Self {
-        Self { owner: own_owner(&store), store, driver, reserved: Arc::default() }
+    pub(crate) fn new(store: Store, driver: Handle, barriers: Barriers) -> Self {
+        Self { owner: own_owner(&store), store, driver, barriers, reserved: Arc::default() }
     }
 
     /// The demand of an object before any of its content has arrived.
@@ -97,17 +100,34 @@ impl Quotas {
             let left = self.driver.look(move |node, _| node.ledger().entry(key).map_or(Some(0), LedgerEntry::bytes_left)).await?;
             limits.extend(left.map(|left| (left.saturating_sub(RECORD_OVERHEAD), Limit::Key(left))));
         }
-        if let Some(demand) = demand()
-            && let Some(Bucket { config, .. }) = Bucket::read(&self.store, self.owner, &demand.bucket)?
-            && config.has_quota()
-        {
-            let usage = self.usage_after(&self.reserved.lock(), &demand, &config)?;
-            limits.extend(config.max_bytes.map(|most| (most.saturating_sub(usage.bytes), Limit::Bytes(most))));
+        if let Some(demand) = demand() {
+            limits.extend(self.check_latest(&demand.bucket, || self.room_for(&demand, announced)).await?);
         }
         match limits.into_iter().min_by_key(|(left, _)| *left) {
             Some((left, limit)) if announced > Some(left) => Err(limit.into()),
             left => Ok(UploadMeter { left }),
         }
+    }
+
+    /// The bytes that the bucket's quota leaves for the content of a write, and that quota.
+    fn room_for(&self, demand: &Demand, announced: Option<u64>) -> Result<Option<(u64, Limit)>, Error> {
+        let bucket = Bucket::read(&self.store, self.owner, &demand.bucket)?;
+        let Some(Bucket { config, .. }) = bucket.filter(|bucket| bucket.config.has_quota()) else { return Ok(None) };
+        let usage = self.usage_after(&self.reserved.lock(), demand, &config)?;
+        match config.max_bytes.map(|most| (most.saturating_sub(usage.bytes), Limit::Bytes(most))) {
+            Some((left, limit)) if announced > Some(left) => Err(limit.into()),
+            room => Ok(room),
+        }
+    }
+
+    /// Runs a check of a bucket, and runs it again after a barrier if it refuses a write into a strong bucket.
+    async fn check_latest<T>(&self, bucket: &str, check: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        let result = check();
+        if matches!(result, Err(Error::Quota(..) | Error::UnknownBucket)) && self.barriers.is_strong(Resource::Bucket(bucket))? {
+            Box::pin(self.barriers.pass()).await?;
+            return check();
+        }
+        result
     }
 
     /// Deducts the cost of a write from the quota of its author's key. Deducts nothing if too little is left.
@@ -117,16 +137,26 @@ impl Quotas {
     }
 
     /// Reserves the space for a new version of a blob, if the blob is an object in a bucket that has a quota.
-    pub(crate) fn reserve_version(&self, blob: BlobId, payload: &Payload, completes: Option<Uuid>) -> Result<Option<Reservation>, Error> {
+    pub(crate) async fn reserve_version(
+        &self,
+        blob: BlobId,
+        payload: &Payload,
+        completes: Option<Uuid>,
+    ) -> Result<Option<Reservation>, Error> {
         // The settings must stay writable in a full bucket. The core refuses a write into another owner's bucket.
         let is_counted = |object: &&Object| !object.key.is_empty() && blob.owner() == Some(self.owner);
         let Some(object) = payload.object.as_deref().filter(is_counted) else { return Ok(None) };
-        self.reserve(Demand { completes, ..Demand::new(&object.bucket, Destination::Object(blob), version_cost(payload)) })
+        self.reserve(Demand { completes, ..Demand::new(&object.bucket, Destination::Object(blob), version_cost(payload)) }).await
     }
 
     /// Reserves space, if the bucket has a quota. Hold the result until the write has succeeded or failed. Fails if
     /// the bucket does not exist.
-    pub(crate) fn reserve(&self, demand: Demand) -> Result<Option<Reservation>, Error> {
+    pub(crate) async fn reserve(&self, demand: Demand) -> Result<Option<Reservation>, Error> {
+        let demand = Arc::new(demand);
+        self.check_latest(&demand.bucket, || self.reserve_now(&demand)).await
+    }
+
+    fn reserve_now(&self, demand: &Arc<Demand>) -> Result<Option<Reservation>, Error> {
         // A client may have removed the bucket while the bytes arrived.
         let Bucket { config, .. } = Bucket::read(&self.store, self.owner, &demand.bucket)?.ok_or(Error::UnknownBucket)?;
         if !config.has_quota() {
@@ -139,11 +169,10 @@ impl Quotas {
             most = BucketUsage { objects: most.objects.saturating_add(1), bytes: most.bytes.saturating_add(running.bytes) };
         }
         if exceeded(&config, most, true).is_some() {
-            self.usage_after(&reserved, &demand, &config)?;
+            self.usage_after(&reserved, demand, &config)?;
         }
-        let demand = Arc::new(demand);
-        reserved.push(Arc::clone(&demand));
-        Ok(Some(Reservation(Arc::clone(&self.reserved), demand)))
+        reserved.push(Arc::clone(demand));
+        Ok(Some(Reservation(Arc::clone(&self.reserved), Arc::clone(demand))))
     }
 
     /// The most that the bucket can hold after `demand`, however the running writes end. Fails if that is too much.
@@ -233,6 +262,6 @@ fn exceeded(config: &BucketConfig, usage: BucketUsage, adds_object: bool) -> Opt
 }
 
 /// The author's key, if it has a quota.
-fn limited_key(author: &Principal) -> Option<KeyId> {
+pub(crate) fn limited_key(author: &Principal) -> Option<KeyId> {
     author.issued_key().filter(|key| key.bytes.is_some()).map(|key| key.id)
 }

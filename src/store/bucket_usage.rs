@@ -238,6 +238,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_bucket_has_objects_while_a_key_other_than_its_settings_is_live() {
+        let (fixture, none) = (Fixture::new(), Record::default());
+        let has_objects = |bucket| gossip_cdn_protocol::Store::has_objects(&fixture.store, OWNER, bucket).unwrap();
+        put(&fixture, OWNER, "", &none, 1, object("", 0)).await;
+        put(&fixture, OwnerId(7), "a", &none, 1, object("a", 1)).await;
+        assert!(!has_objects("app"));
+        let live = put(&fixture, OWNER, "a/b", &none, 1, object("a/b", 1)).await;
+        assert_eq!(["app", "ap", "apps"].map(has_objects), [true, false, false]);
+        put(&fixture, OWNER, "a/b", &live, 1, Content::Tombstone).await;
+        assert!(!has_objects("app"));
+    }
+
+    #[tokio::test]
     async fn the_counters_follow_overwrites_conflicts_and_deletes_and_survive_a_crash() {
         let (fixture, none) = (Fixture::new(), Record::default());
         put(&fixture, OWNER, "", &none, 1, object("", 0)).await;
@@ -284,7 +297,8 @@ mod tests {
     async fn unfinished_uploads_count_until_they_are_removed_also_after_a_crash() {
         let fixture = Fixture::new();
         let (upload, begun) = (fixture.store.multipart(Uuid::from_u128(1)), WallTime(1));
-        upload.begin(Plan { object: Object::new("app", "a"), media_type: "text/plain".into(), begun, charged_to: None }).await.unwrap();
+        let (object, incarnation) = (Object::new("app", "a"), Default::default());
+        upload.begin(Plan { object, media_type: "text/plain".into(), begun, charged_to: None, incarnation }).await.unwrap();
         for (number, size) in [(1, 100), (2, 20), (1, 3)] {
             let part = upload.write_part().await.unwrap().write(&vec![0; size]).await.unwrap();
             part.finish(number, begun, BTreeMap::new()).await.unwrap();

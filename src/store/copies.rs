@@ -17,6 +17,12 @@ impl View {
         Ok(Some(LocalCopy { size: size.value(), is_kept: !self.has(tables::CACHE, &hash.0)? }))
     }
 
+    /// Whether an undecided write has pinned a payload.
+    pub(crate) fn is_pinned(&self, hash: ContentHash) -> Result<bool, Error> {
+        let (first, last) = tables::pins_of(hash);
+        Ok(self.range(tables::PINS, &first..=&last)?.next().transpose()?.is_some())
+    }
+
     /// The records from `from` on in which a live version names a payload.
     pub(crate) fn naming(&self, hash: ContentHash, from: KeyBytes) -> Result<impl Iterator<Item = Result<KeyBytes, Error>>, Error> {
         let claims = self.range(tables::OWNERS, &tables::owner_bytes(hash, &from)..=&tables::owners_of(hash).1)?;

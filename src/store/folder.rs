@@ -10,10 +10,11 @@
 //! DIR/partial/       partly transferred payloads: <hash>.<size>.<n>, each with its Merkle tree
 //! DIR/uploads/       the parts of multipart uploads
 //! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
+//! DIR/messages-*     the messages of histories that the node has left; not managed by the store
 //! DIR/tmp/           uploads in progress; emptied at startup
 //! ```
 //!
-//! 1. A folder of another cluster or another format version is refused before anything is written to it.
+//! 1. A folder of another cluster or of an unsupported format is refused before anything is written to it.
 //! 2. Files get their final names atomically: fsync of the file, rename, fsync of the directory ([`Folder::place`]).
 //! 3. A new database is created in `tmp/` and renamed when it is complete, so a crash during the first start is
 //!    harmless.
@@ -34,8 +35,10 @@ use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
-/// The only format that this release reads and writes.
-const FORMAT: u32 = 8;
+/// The format that this release writes.
+const FORMAT: u32 = 9;
+/// The oldest format that this release opens. It upgrades such a folder.
+const OLDEST_FORMAT: u32 = 8;
 
 /// Why a store does not open.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +50,7 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// A newer release wrote it.
-    #[error("the data folder {} has format version {found}, but this release supports only version {ours}; use a newer release, \
+    #[error("the data folder {} has format version {found}, but this release supports only versions up to {ours}; use a newer release, \
          or choose another folder with --data", .dir.display())]
     NewerFormat {
         /// The folder.
@@ -158,13 +161,13 @@ impl Folder {
             Err(TryLockError::Error(source)) => return Err(OpenError::Io { path, source }),
         }
         // Check again: another process may have written a format file between the first check and the lock.
-        let has_format_file = check(dir, cluster)?;
+        let format = check(dir, cluster)?;
         let folder = Self { dir: dir.to_owned(), next: AtomicU64::new(0), faults, _lock: lock };
         at(dir, folder.empty_tmp())?;
         at(dir, folder.make_payload_dirs())?;
         at(dir, make_dir(&folder.dir.join("partial")))?;
         at(dir, make_dir(&folder.uploads()))?;
-        if !has_format_file {
+        if format != Some(FORMAT) {
             at(dir, folder.write_format_file(cluster))?;
         }
         Ok(folder)
@@ -386,25 +389,25 @@ impl Folder {
     }
 }
 
-/// Checks the format file. Returns false if there is none.
-fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
+/// Checks the format file. Returns the format, or `None` if there is no such file.
+fn check(dir: &Path, cluster: &str) -> Result<Option<u32>, OpenError> {
     let path = format_file_path(dir);
     let json = match fs::read(&path) {
         Ok(json) => json,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(OpenError::Io { path, source }),
     };
     let format_file: FormatFile = at(&path, serde_json::from_slice(&json).map_err(io::Error::from))?;
     if format_file.format > FORMAT {
         return Err(OpenError::NewerFormat { dir: dir.to_owned(), found: format_file.format, ours: FORMAT });
     }
-    if format_file.format < FORMAT {
+    if format_file.format < OLDEST_FORMAT {
         return Err(OpenError::OlderFormat { dir: dir.to_owned(), found: format_file.format });
     }
     if format_file.cluster != cluster {
         return Err(OpenError::OtherCluster { found: format_file.cluster, wanted: cluster.to_owned() });
     }
-    Ok(true)
+    Ok(Some(format_file.format))
 }
 
 pub(super) fn format_file_path(dir: &Path) -> PathBuf {

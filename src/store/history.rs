@@ -6,12 +6,12 @@
 //! 1. A [`History`] is a snapshot: later commits do not change it.
 //! 2. The cost of startup depends on the number of undelivered messages and the number of nodes that have sent
 //!    messages. It does not depend on the length of the history.
-//! 3. When the node switches to another history, the old history is kept unchanged under its id.
+//! 3. When the node switches to another history, the messages of the old history are kept under its id.
 
 mod changes;
 pub(super) mod rows;
 
-pub(super) use changes::{Changing, weight};
+pub(super) use changes::{Changing, mark_incomplete, weight};
 use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
@@ -57,6 +57,11 @@ impl Store {
         reading(|| set_aside(&self.shared.view()?))
     }
 
+    /// A history that the node belongs or belonged to.
+    pub fn history_of(&self, id: Uuid) -> Result<Option<History>, StoreError> {
+        reading(|| History::open(self.shared.view()?, id))
+    }
+
     /// Reads from the current history. Returns `nothing` if there is none.
     fn of_history<T>(&self, nothing: T, read: impl FnOnce(&History) -> Result<T, Error>) -> Result<T, StoreError> {
         self.history()?.map_or(Ok(nothing), |history| reading(|| read(&history)))
@@ -70,6 +75,10 @@ impl HistoryStore for Store {
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError> {
         self.of_history(Vec::new(), |history| history.slots(from, limit))
+    }
+
+    fn tail(&self) -> Result<Vec<u64>, StoreError> {
+        self.of_history(Vec::new(), History::tail)
     }
 
     fn link(&self, slot: u64) -> Result<Option<Link>, StoreError> {
@@ -138,9 +147,10 @@ impl History {
 
     /// What the core needs to continue the history.
     pub(super) fn remembered(&self) -> Result<Remembered, Error> {
-        let HistoryState { founding, promised, decided, epoch, slot, index, number, bytes: _, withheld, owner } = self.state.clone();
+        let HistoryState { founding, promised, decided, lacks, cut: _, epoch, slot, index, number, bytes: _, withheld, owner } =
+            self.state.clone();
         let mut remembered =
-            Remembered { founding, promised, decided, epoch, slot, index, number, withheld, owner, ..Remembered::default() };
+            Remembered { founding, promised, decided, lacks, epoch, slot, index, number, withheld, owner, ..Remembered::default() };
         for row in self.view.range(tables::SLOTS, &self.at(decided + 1)..=&self.at(u64::MAX))? {
             let (slot, accepted) = row?;
             remembered.accepted.insert(rows::number_of(slot.value()), rows::accepted_of(accepted.value())?);
@@ -175,6 +185,11 @@ impl History {
         // The rows after the decided slots hold what was accepted.
         let decided = slots.take_while(|row| row.as_ref().map_or(true, |(slot, _)| *slot <= self.state.decided));
         decided.take(limit).map(|row| row.and_then(|(slot, row)| Ok((slot, rows::batch_of(row.value())?)))).collect()
+    }
+
+    fn tail(&self) -> Result<Vec<u64>, Error> {
+        let slots = self.view.range(tables::TAIL, &self.at(self.state.cut + 1)..=&self.at(u64::MAX))?;
+        slots.map(|row| Ok(rows::number_of(row?.0.value()))).collect()
     }
 
     fn ballot(&self, slot: u64) -> Result<Option<Ballot>, Error> {

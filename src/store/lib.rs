@@ -18,7 +18,7 @@
 //! | module | subject |
 //! |---|---|
 //! | `folder` | the layout of the data folder, its lock and its format file; direct I/O; fault injection |
-//! | `opening` | startup and crash recovery |
+//! | `opening` | startup, crash recovery, and the upgrade of older folders |
 //! | `database` | the database file, and the read-only degraded mode |
 //! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
 //! | `journal` | the write-ahead log |
@@ -31,7 +31,7 @@
 //! | `space`, `reserve` | the storage limit, and what happens when the disk is full |
 //! | `remote` | the remote tier: offloading payload files to an object store |
 //! | `queries`, `copies` | what the protocol core reads |
-//! | `history` | the message history and its Paxos state |
+//! | `history` | the log of messages and ordered writes, and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
 //! | `bucket_usage` | the number of objects and bytes in each bucket |
 
@@ -74,7 +74,7 @@ pub use database::health::Degraded;
 use folder::Folder;
 pub use folder::OpenError;
 use folder::faults::Faults;
-use gossip_cdn_protocol::history::disk::HistoryChange;
+use gossip_cdn_protocol::history::outcome::PinChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -430,7 +430,7 @@ impl Store {
         payloads::open(&self.shared, None, hash)
     }
 
-    /// Takes a small payload from a peer. It is durable when this returns, unless no record claims it. Like an upload,
+    /// Takes a small payload from a peer. It is durable when this returns, unless nothing names or pins it. Like an upload,
     /// it fails with [`io::ErrorKind::StorageFull`] if it would touch the reserve.
     pub async fn put_verified(&self, hash: ContentHash, bytes: Bytes) -> Result<(), PutError> {
         if bytes.len() > INLINE_MAX {
@@ -441,18 +441,14 @@ impl Store {
             return Err(PutError::WrongBytes);
         }
         let size = bytes.len() as u64;
-        if gossip_cdn_protocol::Store::holds(self, hash)? {
+        let pin = Pin::new(&self.shared, hash);
+        // A condemned payload is still visible until the commit that removes it.
+        if !self.shared.pins.is_condemned(hash) && self.shared.holds(hash)? {
             self.shared.traffic.lock().redundant += size;
             return Ok(());
         }
         self.shared.require_room(size)?;
-        let row = PayloadRow {
-            hash,
-            size,
-            inline: Some(bytes),
-            is_cache: self.shared.space.is_for_cache(hash),
-            _pin: Pin::new(&self.shared, hash),
-        };
+        let row = PayloadRow { hash, size, inline: Some(bytes), is_cache: self.shared.space.is_for_cache(hash), _pin: pin };
         self.shared.queue.ask(|reply| Request::Payload(row, Some(reply))).await?;
         self.shared.traffic.lock().kept += size;
         Ok(())
@@ -474,6 +470,12 @@ impl Store {
         let pin = Pin::new(&self.shared, hash);
         self.shared.pins.wait_until_spared(hash);
         pin
+    }
+
+    /// Pins in memory the payloads that `persist` pins durably. Hold the result until the persist is committed, because
+    /// a transfer may bring the bytes before that. Never blocks.
+    pub fn pin_ahead(&self, persist: &Persist) -> Vec<Pin> {
+        newly_pinned(persist).map(|hash| Pin::new(&self.shared, hash)).collect()
     }
 
     /// How much of the disk is free, and how much of that is the reserve.
@@ -541,16 +543,12 @@ impl Shared {
         reading(|| self.view()?.has(tables::PAYLOADS, &hash.0))
     }
 
-    /// Takes the payloads that waited for these records or conditional writes. From now on they are written with them,
-    /// even if their pins are dropped.
+    /// Takes the payloads that waited for these records or pins. From now on they are written with them, even if their
+    /// pins in memory are dropped.
     fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<PayloadRow> {
         let versions = persist.records.iter().flat_map(|change| change.record.versions());
         let payloads = versions.filter_map(|version| version.content.payload());
-        let proposed = persist
-            .history
-            .iter()
-            .filter_map(|change| if let HistoryChange::Keep(message) = change { message.proposed_payload() } else { None });
-        let rows = payloads.map(|payload| payload.hash).chain(proposed).filter_map(|hash| {
+        let rows = payloads.map(|payload| payload.hash).chain(newly_pinned(persist)).filter_map(|hash| {
             let bytes = self.pins.take_waiting(hash)?;
             Some(PayloadRow { hash, size: bytes.len() as u64, inline: Some(bytes), is_cache: false, _pin: Pin::new(self, hash) })
         });
@@ -565,6 +563,10 @@ impl Shared {
     fn generation(&self) -> Generation {
         Generation(self.generations.load(Ordering::Relaxed))
     }
+}
+
+fn newly_pinned(persist: &Persist) -> impl Iterator<Item = ContentHash> {
+    persist.pins.iter().filter_map(|change| if let PinChange::Add(pin) = change { Some(pin.hash) } else { None })
 }
 
 /// Reads the database. redb may panic on a damaged page, and that becomes an error like any other.

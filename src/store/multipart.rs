@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::{ContentHash, WallTime};
+use gossip_cdn_protocol::{ContentHash, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -45,6 +45,9 @@ pub struct Plan {
     /// Whose share of the limit on unfinished uploads it uses; `None` at an open node.
     #[serde(default)]
     pub charged_to: Option<ChargedKey>,
+    /// Distinguishes its bucket from later buckets of the same name.
+    #[serde(default)]
+    pub incarnation: Stamp,
 }
 
 /// The access key that began a multipart upload.

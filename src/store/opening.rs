@@ -3,12 +3,15 @@
 //! 1. Every start increases the node's incarnation number, which lets other nodes tell new membership information from
 //!    old. The number is durable before other nodes can see it.
 //! 2. The journal (the write-ahead log) is replayed into memory before anything is read.
-//! 3. Leftovers of a crash are deleted: temporary files, payloads that no record refers to, and payload files that are
-//!    not in the database. Partly transferred payloads are kept if the node still needs them.
-//! 4. Corrupt records are removed ([`super::tables::rows`]). If the database is corrupt elsewhere or lacks a table, the
-//!    store may refuse to open. If it does open, it returns only data that was really written.
+//! 3. Leftovers of a crash are deleted: temporary files, payloads that no record or pin refers to, and payload files
+//!    that are not in the database. Partly transferred payloads are kept if the node still needs them.
+//! 4. Corrupt records are removed ([`super::tables::rows`]), and the same commit marks the records as incomplete in the
+//!    history. If the database is corrupt elsewhere or lacks a table, the store may refuse to open. If it does open, it
+//!    returns only data that was really written.
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
 //!    error are never written. The payloads of running uploads are not deleted.
+
+mod upgrade;
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -41,7 +44,7 @@ use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::Committer;
 use super::writer::queue::{Queue, Request};
-use super::{Identity, NewKey, OpenError, Options, Shared, Usage, bucket_usage, multipart, unless_damaged};
+use super::{Identity, NewKey, OpenError, Options, Shared, Usage, bucket_usage, history, multipart, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -181,19 +184,14 @@ struct FolderContent {
 fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHasher) -> Result<FolderContent, Error> {
     let path = folder.journal();
     // A database without a name has no tables yet.
-    let known = if folder.database().exists() {
-        tables::require_all(&db.begin_read()?)?;
-        journal_key(db)?
-    } else {
-        None
-    };
+    let known = if folder.database().exists() { journal_key(db)? } else { None };
     let is_there = path.exists();
     if known.is_some() && !is_there {
         return Err(Error::Corrupted("the journal is missing (the write-ahead log, in the file `journal`)".to_owned()));
     }
     let key = known.unwrap_or_else(|| blake3::derive_key("gossip-cdn 2026 journal of the message history", &options.fresh_key));
     let sequence = if known.is_some() { tables::journaled(&db.begin_read()?)? } else { 0 };
-    let (journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults.clone())?;
+    let (mut journal, bodies) = Journal::open(&path, key, sequence, CAPACITY, folder.faults.clone())?;
     if !is_there {
         folder.sync()?;
     }
@@ -204,8 +202,14 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
             Ok(())
         })?;
     }
-    let (bytes, rows) = (bodies.iter().map(|body| body.len() as u64).sum(), Memtable::default());
+    let (mut bytes, mut rows) = (bodies.iter().map(|body| body.len() as u64).sum(), Memtable::default());
     (sequence..).zip(bodies).try_for_each(|(sequence, body)| read_rows(&body, &rows, sequence))?;
+    if upgrade::is_due(db)? {
+        upgrade::apply(db, &std::mem::take(&mut rows), journal.sequence())?;
+        journal.restart();
+        bytes = 0;
+    }
+    tables::require_all(&db.begin_read()?)?;
     let recent = Memtables::of(rows, journal.sequence());
     let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(db.begin_read()?)), hasher)?;
     let mut found = FolderContent { journal, bytes, recent, damaged: damaged.len(), summary };
@@ -226,6 +230,7 @@ impl FolderContent {
         let usage = tables::to_json(&[], &rows::remake(db)?)?;
         change(db, Durability::Immediate, |transaction| {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
+            history::mark_incomplete(transaction)?;
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
         tracing::error!(found = damaged.len(), "removed corrupt records (blob metadata); they will be fetched again from other nodes");
@@ -315,7 +320,9 @@ fn sweep(shared: &Shared) -> Result<(), Error> {
         }
         view.has(tables::PAYLOADS, &hash.0)
     })?;
-    shared.arrivals.go_on_with(shared.folder.partials(|hash| view.has(tables::MISSING, &hash.0))?);
+    shared
+        .arrivals
+        .go_on_with(shared.folder.partials(|hash| Ok::<_, Error>(view.has(tables::MISSING, &hash.0)? || view.is_pinned(hash)?))?);
     Ok(())
 }
 
@@ -361,10 +368,10 @@ mod tests {
         assert_eq!(snapshot(dir.path()), before);
 
         let format_file = dir.path().join("store.json");
-        std::fs::write(&format_file, r#"{"format": 9, "whatever": []}"#).unwrap();
+        std::fs::write(&format_file, r#"{"format": 10, "whatever": []}"#).unwrap();
         let before = snapshot(dir.path());
         let newer = refused(dir.path(), options());
-        assert!(matches!(newer, OpenError::NewerFormat { found: 9, ours: 8, .. }), "{newer}");
+        assert!(matches!(newer, OpenError::NewerFormat { found: 10, ours: 9, .. }), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
         std::fs::write(&format_file, r#"{"format": 7, "cluster": "test"}"#).unwrap();

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
-use gossip_cdn_protocol::model::condition::{Decision, Subject};
+use gossip_cdn_protocol::history::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
@@ -13,21 +13,24 @@ use gossip_cdn_protocol::model::sketch::SketchHasher;
 use gossip_cdn_protocol::model::summary::Summary;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, Record, StoreError};
+use redb::Error;
 use uuid::Uuid;
 
-use crate::tables::{self, encoding, rows};
+use crate::tables::rows::{self, Checked};
+use crate::tables::{self, encoding};
 use crate::view::Found;
-use crate::{Shared, Store, journal, reading};
+use crate::{KeyQuery, Shared, Store, journal, reading};
 
 impl gossip_cdn_protocol::Store for Store {
-    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreError> {
+    fn pins(&self) -> Result<Vec<Pin>, StoreError> {
         reading(|| {
-            self.shared
-                .view()?
-                .get(tables::DECISIONS, &tables::subject_bytes(subject))?
-                .map(|row| tables::from_json(row.value()))
-                .transpose()
+            let view = self.shared.view()?;
+            view.range(tables::PINS, ..)?.map(|row| row.map(|(key, row)| tables::pin_of(key.value(), row.value()))).collect()
         })
+    }
+
+    fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
+        Ok(!self.objects(owner, bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.is_empty())
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {
@@ -62,7 +65,11 @@ impl gossip_cdn_protocol::Store for Store {
     fn count(&self, _: &SketchHasher) -> Result<Summary, StoreError> {
         // The opening counted all records already: do not read them twice.
         let counted = self.shared.counted.lock().take();
-        let look = || Ok(rows::check(|| self.shared.view(), &self.shared.hasher)?.summary);
+        let look = || {
+            let Checked { damaged, summary } = rows::check(|| self.shared.view(), &self.shared.hasher)?;
+            // The error makes the runtime reopen the store, which removes these rows and notes their loss.
+            if damaged.is_empty() { Ok(summary) } else { Err(Error::Corrupted("a stored record is corrupt".to_owned())) }
+        };
         counted.map_or_else(|| reading(look), Ok)
     }
 
@@ -145,6 +152,10 @@ impl gossip_cdn_protocol::Store for Store {
 
     fn has_room(&self, records: usize) -> bool {
         self.shared.has_room(records)
+    }
+
+    fn has_room_for_log(&self) -> bool {
+        self.shared.has_room_for_log()
     }
 
     fn is_behind(&self) -> bool {

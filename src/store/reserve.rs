@@ -4,7 +4,8 @@
 //! When only the reserve is left:
 //!
 //! 1. Uploads and messages are refused with status 507. Downloads and deletes still work.
-//! 2. The node accepts no blob updates from other nodes, except deletes of blobs that it already has.
+//! 2. The node accepts no blob updates by gossip, except deletes of blobs that it already has. The log of ordered
+//!    writes may use half of the reserve, because a node cannot skip a part of it.
 //! 3. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space is available again.
 
 use std::io;
@@ -64,17 +65,26 @@ impl Shared {
         has_room
     }
 
+    /// Whether half of the reserve is still free.
+    pub(super) fn has_room_for_log(&self) -> bool {
+        self.spare_beyond(|reserve| reserve / 2) > 0
+    }
+
     /// Whether the disk is nearly down to its reserve.
     pub(super) fn is_near_reserve(&self) -> bool {
         self.spare() < NEAR
     }
 
-    /// Bytes free beyond the reserve, without those that the tables are about to take. Unlimited if there is no reserve
-    /// or the disk cannot be asked: then a write fails when the disk is full.
     fn spare(&self) -> u64 {
+        self.spare_beyond(|reserve| reserve)
+    }
+
+    /// Bytes free beyond a part of the reserve, without those that the tables are about to take. Unlimited if there is
+    /// no reserve or the disk cannot be asked: then a write fails when the disk is full.
+    fn spare_beyond(&self, part: fn(u64) -> u64) -> u64 {
         let Some(disk) = self.disk().ok().filter(|disk| disk.reserve > 0) else { return u64::MAX };
         let owed = self.journal_backlog.load(Ordering::Relaxed).saturating_mul(GROWTH);
-        disk.free.saturating_sub(disk.reserve).saturating_sub(owed)
+        disk.free.saturating_sub(part(disk.reserve)).saturating_sub(owed)
     }
 }
 
@@ -82,6 +92,16 @@ impl Shared {
 mod tests {
     use super::super::{Options, Reserve, Store};
     use crate::fixture::options;
+
+    #[test]
+    fn the_log_may_use_half_of_the_reserve() {
+        let dir = tempfile::tempdir().unwrap();
+        let free = Store::open(dir.path(), options()).unwrap().0.disk().unwrap().free;
+        for (reserve, has_room) in [(free / 2, [true, true]), (free / 2 * 3, [false, true]), (free * 3, [false, false])] {
+            let (store, _writer) = Store::open(dir.path(), Options { reserve: Reserve::Bytes(reserve), ..options() }).unwrap();
+            assert_eq!([store.shared.has_room(0), store.shared.has_room_for_log()], has_room, "{reserve} of {free}");
+        }
+    }
 
     #[test]
     fn records_to_be_written_count_unless_there_is_no_reserve() {

@@ -9,7 +9,7 @@ pub(super) mod indexes;
 pub(super) mod rows;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::model::condition::Subject;
+use gossip_cdn_protocol::history::outcome::{Pin, RequestId};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
 use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
@@ -127,10 +127,10 @@ tables! {
     22 CHAIN: &[u8; 24] => &[u8; 32], "chain_v1";
     /// Live objects by owner, bucket and key: see [`super::objects`].
     23 OBJECTS: &[u8] => &[u8], "objects_v1";
-    /// Decisions about conditional writes by their subject, as JSON.
-    24 DECISIONS: &[u8] => &[u8], "decisions_v1";
-    /// The payloads of conditional writes in [`KEPT`]: the hash, and the key of the message there.
-    25 PROPOSED: &[u8; 73] => (), "proposed_v1";
+    /// The pins of undecided writes: the hash and the request, with the history and the period.
+    24 PINS: &[u8; 64] => (&[u8; 16], u64), "pins_v1";
+    /// The decided slots in [`SLOTS`] that hold outcomes of writes.
+    25 TAIL: &[u8; 24] => (), "tail_v1";
     /// The payloads here that are cache, with their size. All others are kept.
     26 CACHE: &[u8; 32] => u64, "cache_v1";
     /// Kept payloads that wait to be sent to the remote tier, with the serial of their object.
@@ -145,7 +145,8 @@ tables! {
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
 }
 
-fn put_into<K: Key, V: Value>(
+/// Puts rows into the table with that definition.
+pub(super) fn put_into<K: Key, V: Value>(
     transaction: &WriteTransaction,
     definition: TableDefinition<'static, K, V>,
     rows: &mut dyn Iterator<Item = Row>,
@@ -249,14 +250,22 @@ fn waiting(key: &KeyBytes, wait: ContentHash) -> [u8; 56] {
     join(key, &wait.0)
 }
 
-/// The key of a decision.
-pub(super) fn subject_bytes(Subject { history, blob, request }: Subject) -> Vec<u8> {
-    [&history.0.as_bytes()[..], blob.0.as_bytes(), request.as_ref().map_or(&[][..], |request| &request.0)].concat()
+/// The key of a pin.
+pub(super) fn pin_bytes(hash: ContentHash, request: RequestId) -> [u8; 64] {
+    join(&hash.0, &join::<32>(request.blob.0.as_bytes(), request.name.as_bytes()))
 }
 
-/// The least and the greatest key of a proposed payload.
-pub(super) fn proposals_of(hash: ContentHash) -> ([u8; 73], [u8; 73]) {
-    (join(&hash.0, &[0; 41]), join(&hash.0, &[u8::MAX; 41]))
+/// The pin in a row.
+pub(super) fn pin_of(key: &[u8; 64], (history, period): (&[u8; 16], u64)) -> Pin {
+    let (hash, request) = halves::<32, 32>(key);
+    let (blob, name) = halves::<16, 16>(&request);
+    let request = RequestId { blob: BlobId(Uuid::from_bytes(blob)), name: Uuid::from_bytes(name) };
+    Pin { hash: ContentHash(hash), request, history: Uuid::from_bytes(*history), period }
+}
+
+/// The least and the greatest key of a pin of a payload.
+pub(super) fn pins_of(hash: ContentHash) -> ([u8; 64], [u8; 64]) {
+    (join(&hash.0, &[0; 32]), join(&hash.0, &[u8::MAX; 32]))
 }
 
 /// The key of a doomed object.

@@ -103,7 +103,7 @@ mod tests {
     use futures_util::FutureExt as _;
     use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
     use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
-    use gossip_cdn_protocol::model::condition::{Decision, Subject};
+    use gossip_cdn_protocol::history::outcome::{Pin, PinChange, RequestId};
     use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, Store as _, WallTime};
 
     use super::super::fixture::{Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write};
@@ -203,7 +203,7 @@ mod tests {
     }
 
     async fn join(store: &Store, writer: &mut Writer) {
-        let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2] };
+        let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: false };
         drop(store.persist(Persist { history: vec![HistoryChange::Join(founding)], ..Persist::default() }).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
@@ -224,8 +224,8 @@ mod tests {
         assert_eq!((durable.try_recv(), writer.committer.journal.sequence()), (Ok(Err(error)), before));
     }
 
-    /// One request has records, a message and the decision of a conditional write. After a crash all of it is there or
-    /// nothing, wherever the journal is cut.
+    /// One request has records, a message and a pin. After a crash all of it is there or nothing, wherever
+    /// the journal is cut.
     #[tokio::test]
     async fn records_and_messages_of_one_batch_are_durable_together_or_not_at_all() {
         let dir = tempfile::tempdir().unwrap();
@@ -233,12 +233,10 @@ mod tests {
         join(&store, &mut writer).await;
         writer.committer.checkpoint().unwrap();
         let record = write(&Record::default(), 1, 5, content(b"a", None));
-        let subject = Subject { history: store.identity().id, blob: blob(1), request: None };
-        let all = Persist {
-            history: kept(1).history,
-            decisions: vec![(subject, Decision::Refused)],
-            ..persist(&[(blob(1), &record), (blob(2), &record)])
-        };
+        let request = RequestId { blob: blob(3), name: uuid::Uuid::nil() };
+        let pin = Pin { hash: ContentHash::of(b"b"), request, history: uuid::Uuid::nil(), period: 0 };
+        let all =
+            Persist { history: kept(1).history, pins: vec![PinChange::Add(pin)], ..persist(&[(blob(1), &record), (blob(2), &record)]) };
         drop(store.persist(all).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
@@ -246,7 +244,7 @@ mod tests {
         assert_eq!(found.len(), 1);
         let seen = |store: &Store| {
             let records = [1, 2].map(|n| store.blob(blob(n)).unwrap().is_some());
-            (records, store.remembered().unwrap().kept.len(), store.usage().live_blobs, store.decision(subject).unwrap().is_some())
+            (records, store.remembered().unwrap().kept.len(), store.usage().live_blobs, store.pins().unwrap() == [pin])
         };
         assert_eq!(seen(&store), ([true; 2], 1, 2, true));
         let journal = std::fs::read(dir.path().join("journal")).unwrap();

@@ -15,6 +15,6 @@ mod public;
 mod public_invitation;
 mod quotas;
 mod root_key;
-mod shared_links;
+pub(crate) mod shared_links;
 mod strangers;
 pub(crate) mod tls;

@@ -11,5 +11,8 @@ mod locks;
 mod messages;
 mod network;
 mod placement;
+mod readiness;
+mod recovery;
 mod second_copy;
+mod strong;
 mod transfers;

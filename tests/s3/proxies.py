@@ -1,23 +1,19 @@
 """Puts nginx, Caddy, HAProxy and Varnish in front of a locked node: with the configurations in docs/proxies.md, and
 with the shortest ones that work.
 
-The script moves into its own network and process namespaces, which needs root. There the configurations can keep their
-addresses and ports, a client can have a public address, and no server outlives the script.
+The script moves into its own namespaces, which needs root. There the configurations can keep their addresses and ports,
+and a client can have a public address.
 """
 
+from namespaces import add_address
+
 import json
-import os
 import re
 import subprocess
-import sys
 import unittest
 import uuid
 import warnings
 from pathlib import Path
-
-if os.getpid() != 1:
-    isolated = ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child"]
-    os.execvp("unshare", [*isolated, sys.executable, *sys.argv])
 
 from botocore.exceptions import ClientError
 
@@ -61,9 +57,8 @@ def curl(url, *options):
 
 def setUpModule():
     global node
-    subprocess.check_call("ip link set lo up".split())
     for address in [PUBLIC_ADDRESS, "10.0.0.7", "10.0.0.8"]:
-        subprocess.check_call(f"ip address add {address} dev lo".split())
+        add_address(address)
     certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout -"
     (FOLDER / "files.pem").write_bytes(subprocess.check_output(certificate.split(), stderr=subprocess.DEVNULL))
     node = Node("--trusted-proxy", "127.0.0.1", "--failed-logins", "0", listen="0.0.0.0:7701")

@@ -38,6 +38,24 @@ class Objects(WithBucket):
         self.c.s3.delete_object(**self.at, IfMatch=newer)
         self.assertEqual(self.keys(), [])
 
+    def test_a_delete_obeys_the_size_and_the_date_that_it_names(self):
+        self.a.s3.put_object(**self.at, Body=b"hello")
+        modified = self.b.s3.head_object(**self.at)["LastModified"]
+        self.refused("PreconditionFailed", self.b.s3.delete_object, **self.at, IfMatchSize=4)
+        self.refused("PreconditionFailed", self.b.s3.delete_object, **self.at, IfMatchLastModifiedTime="2001-01-01")
+        self.c.s3.delete_object(**self.at, IfMatchSize=5, IfMatchLastModifiedTime=modified)
+        self.assertEqual(self.keys(), [])
+
+    def test_a_late_retry_of_a_plain_write_or_delete_does_not_undo_a_later_write(self):
+        def attempt(node, method):
+            url = f"{node.url}/{self.bucket}/key"
+            return send(method, url, b"old" if method == "PUT" else None, signed(method, url, {"amz-sdk-invocation-id": method})).status
+
+        for method, status in [("PUT", 200), ("DELETE", 204)]:
+            self.assertEqual(attempt(self.a, method), status)
+            self.b.s3.put_object(**self.at, Body=b"new")
+            self.assertEqual((attempt(self.c, method), self.read()), (status, b"new"))
+
     def test_a_retry_of_the_write_that_won_succeeds(self):
         def attempt(node, name):
             url = f"{node.url}/{self.bucket}/key"

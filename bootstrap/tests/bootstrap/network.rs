@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use gossip_cdn_protocol::wire::VERSION;
 use serde_json::{Value, json};
 
 use crate::process::{Bootstrap, Node};
@@ -26,7 +27,7 @@ fn nodes_that_join_are_told_of_each_other() {
     let second = bootstrap.join(&two.claim()).json();
     assert_eq!(introduced(&second), [one.id()]);
     assert_eq!(second["b"]["members"][0], one.claim()["b"]["member"]);
-    assert_eq!((&second["v"], &second["c"], &second["i"]), (&json!(2), &json!("gossip-cdn"), &json!(1)));
+    assert_eq!((&second["v"], &second["c"], &second["i"]), (&json!(VERSION), &json!("gossip-cdn"), &json!(1)));
     assert!(second["n"].as_str().unwrap().parse::<gossip_cdn_protocol::NodeId>().is_ok());
     assert_eq!(introduced(&bootstrap.join(&one.claim()).json()), [two.id()], "a renewal tells too");
     let members = bootstrap.members();

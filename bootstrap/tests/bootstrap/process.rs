@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
+use gossip_cdn_protocol::wire::VERSION;
 use serde_json::{Value, json};
 
 /// The real binary, killed when dropped.
@@ -154,7 +155,7 @@ impl Node {
     pub(crate) fn claim(&self) -> Value {
         let key: String = self.key.iter().map(|byte| format!("{byte:02x}")).collect();
         json!({
-            "v": 2, "c": "gossip-cdn", "n": self.id(), "i": self.incarnation,
+            "v": VERSION, "c": "gossip-cdn", "n": self.id(), "i": self.incarnation,
             "b": {
                 "member": { "id": self.id(), "address": self.address(), "incarnation": self.incarnation, "state": self.state, "key": key },
                 "records": 3, "payload_bytes": 4096, "root": format!("{:032x}.3", 7), "exchanged": self.exchanged,

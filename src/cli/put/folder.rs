@@ -34,7 +34,7 @@ pub(super) struct FolderUpload<'a> {
 impl FolderUpload<'_> {
     pub(super) async fn run(&self, screen: &Screen, client: &Client, order: &UploadOrder) -> Outcome {
         let (paths, name) = (self.paths()?, &self.to.bucket);
-        let mut bucket = bucket::make(client, name).await?;
+        let mut bucket = bucket::make(client, name, None).await?;
         // Only an upload tells how many copies there are.
         let present = if order.copies.is_some() { Ok(Present::new()) } else { self.present(client, &paths).await };
         let present =
@@ -43,7 +43,7 @@ impl FolderUpload<'_> {
         screen.note(&format!("{sent} uploaded, {} unchanged", paths.len() - sent));
         let folder = KeyRef { bucket: name.clone(), key: self.to.prefix() };
         if order.is_public && !bucket::is_public(&bucket, &folder.key) {
-            bucket = bucket::configure(client, &folder, Some(true), None).await?;
+            bucket = bucket::configure(screen, client, &folder, Some(true), None).await?;
         }
         let key = self.to.prefix() + paths.first().filter(|_| self.is_one_file).unwrap_or(&"");
         screen.line(&(text_of(&bucket, "url") + &escaped(&key)))?;

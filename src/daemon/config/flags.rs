@@ -78,10 +78,14 @@ pub struct NodeArgs {
     /// Create a message history if the node belongs to none; use it on one node of a new network
     #[arg(long, env = "GOSSIP_CDN_FOUND", value_parser = BoolishValueParser::new())]
     pub(super) found: bool,
-    /// Maximum number of nodes that vote on the order of messages, 1 to 7: more voters tolerate more failures, fewer
-    /// cause less traffic. Use the same value on all nodes [default: 7]
+    /// Maximum number of nodes that vote on the order of writes and messages, 1 to 7: more voters tolerate more
+    /// failures, fewer cause less traffic. Use the same value on all nodes [default: 7]
     #[arg(long, value_name = "N", env = "GOSSIP_CDN_VOTERS")]
     pub(super) voters: Option<usize>,
+    /// Never become a voter; use it on a machine that often sleeps or is offline. The node still serves all requests,
+    /// and the others do not need it for a majority
+    #[arg(long, env = "GOSSIP_CDN_NO_VOTE", value_parser = BoolishValueParser::new())]
+    pub(super) no_vote: bool,
     /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a locked node accepts
     /// any name. With =BUCKET, the name serves only that bucket, as a website. May be given several times
     #[arg(long, value_name = "NAME[=BUCKET]", env = "GOSSIP_CDN_HOST", value_delimiter = ',')]

@@ -8,7 +8,7 @@ use actix_web::{HttpResponse, delete, get, post};
 use gossip_cdn_protocol::io::{CallError, MemberView};
 use gossip_cdn_protocol::model::admission;
 use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_protocol::{NodeId, WallTime};
+use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
 use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::{Error, Service};
@@ -81,6 +81,11 @@ pub(crate) async fn forget(_may: MayAdmin, id: Path<String>, service: Data<Servi
     let forgotten = service.driver.forget(id).await?;
     forgotten.map_err(|error| errors::of_removal(error, id))?;
     Ok(HttpResponse::NoContent().finish())
+}
+
+/// Whether a member is this node, or is alive and has been heard since this node started.
+pub(super) fn is_answering(view: &MemberView) -> bool {
+    view.is_self || view.member.state == MemberState::Alive && view.last_heard.is_some()
 }
 
 fn shown(view: &MemberView, now: WallTime) -> MemberResponse {

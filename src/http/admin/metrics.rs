@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::Store as _;
-use gossip_cdn_protocol::io::Status;
+use gossip_cdn_protocol::io::{HistoryStatus, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_server::exposition;
 use gossip_cdn_service::Service;
@@ -39,6 +39,7 @@ pub(crate) async fn metrics(
     pools(&mut registry, &service);
     let placement = service.driver.placement().await?;
     gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
+    history(&mut registry, &status.history);
     counters(&mut registry, &service, &status);
     misbehaviour(&mut registry, &state, &status);
     exposition::respond(&request, &registry).map_err(HttpError)
@@ -102,7 +103,25 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("store_ailing", "1 while the store cannot be written", u64::from(service.store.degraded().is_some())),
         ("uptime_seconds", "Seconds since the node started", state.started.elapsed().as_secs()),
     ];
-    for (name, help, value) in shown {
+    register_gauges(registry, &shown);
+}
+
+/// The state of the log that orders writes and messages.
+fn history(registry: &mut Registry, history: &HistoryStatus) {
+    let shown = [
+        ("voters", "Nodes that vote on the order of writes and messages; 0 without a history", history.epoch.voters.len() as u64),
+        ("log_slot", "Last position of the log that this node knows to be decided", history.slot),
+        ("log_tail_bytes", "Approximate size of the recent writes that this node keeps in its log, in bytes", history.tail_bytes),
+        ("log_full", "1 while the disk is too full to apply the log", u64::from(!history.has_room)),
+        ("catching_up", "1 while this node's records may lack writes to strong buckets", history.lacks_records.into()),
+        ("history_superseded", "1 while other nodes use another history that takes precedence", history.is_superseded.into()),
+        ("payloads_pinned", "Payloads kept for writes that are not decided yet", history.pins as u64),
+    ];
+    register_gauges(registry, &shown);
+}
+
+fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
+    for &(name, help, value) in gauges {
         let gauge = Gauge::<u64, AtomicU64>::default();
         gauge.set(value);
         registry.register(name, help, gauge);

@@ -8,12 +8,13 @@ use std::future::{Ready, ready};
 
 use actix_web::dev::Payload;
 use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Exposure, Principal, Resource};
 
-use super::{allow, check, principal};
+use super::{allow, check, check_fresh, principal};
 use crate::buckets::keys::{KeyPath, bucket_name};
 use crate::errors::HttpError;
 
@@ -84,13 +85,26 @@ fn parsed<T: Clone + 'static>(request: &HttpRequest) -> Result<T, Error> {
     request.extensions().get().cloned().ok_or(Error::UnknownPath)
 }
 
-impl<const RIGHT: usize, T: Target> FromRequest for May<RIGHT, T> {
+impl<const RIGHT: usize, T: Target + 'static> FromRequest for May<RIGHT, T> {
     type Error = HttpError;
-    type Future = Ready<Result<Self, HttpError>>;
+    type Future = LocalBoxFuture<'static, Result<Self, HttpError>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let checked = T::of(request).and_then(|target| check(request, Right::ALL[RIGHT], target.resource()).map(|()| Self(target)));
-        ready(checked.map_err(|error| crate::errors::of_request(request, error)))
+        let request = request.clone();
+        Box::pin(async move { Self::prove(&request).await.map_err(|error| crate::errors::of_request(&request, error)) })
+    }
+}
+
+impl<const RIGHT: usize, T: Target> May<RIGHT, T> {
+    async fn prove(request: &HttpRequest) -> Result<Self, Error> {
+        let (target, right) = (T::of(request)?, Right::ALL[RIGHT]);
+        // A write by GUID reads too, because only the record tells the bucket and the key.
+        if right == Right::Read || matches!(target.resource(), Resource::Blob(_)) {
+            check_fresh(request, right, target.resource()).await?;
+        } else {
+            check(request, right, target.resource())?;
+        }
+        Ok(Self(target))
     }
 }
 

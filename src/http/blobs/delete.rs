@@ -1,9 +1,10 @@
 //! Routes that delete blobs. A delete writes a tombstone (a deletion marker), which replaces all versions that this
-//! node has seen.
+//! node has seen. In a strong bucket it replaces all earlier writes.
 
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse, delete};
 use gossip_cdn_protocol::BlobId;
+use gossip_cdn_service::blobs::Copies;
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{May, MayDelete};
@@ -17,8 +18,8 @@ use crate::errors::{HttpError, other_name};
     responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
         (status = 410, description = "The blob had already been deleted", content_type = "application/problem+json"),
-        (status = 503, description = "Too few nodes are reachable to check the precondition (no quorum); nothing was written", content_type = "application/problem+json"),
-        (status = 504, description = "The conditional write timed out waiting for consensus; it may still succeed", content_type = "application/problem+json"),
+        (status = 503, description = "The write is conditional or in a strong bucket, and too few voting nodes are reachable; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The write timed out waiting for consensus; it may still take effect", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}")]
 pub(crate) async fn delete(May(blob): MayDelete<BlobId>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -41,15 +42,29 @@ pub(crate) async fn delete_named(
     Ok(remove(&request, &service, blob, Some(&path.1)).await?)
 }
 
-pub(crate) async fn remove(request: &HttpRequest, service: &Service, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Error> {
-    let record = service.blobs.record(blob).await?;
-    let payload = record.as_ref().and_then(|record| record.winner()?.content.payload());
+/// Deletes a blob or an object by its GUID, if it has that file name.
+async fn remove(request: &HttpRequest, service: &Service, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Error> {
+    let record = service.blobs.record(blob).await?.unwrap_or_default();
+    let payload = record.winner().and_then(|winner| winner.content.payload());
     if payload.zip(name).is_some_and(|(payload, name)| payload.file_name.as_deref() != Some(name)) {
         return Err(other_name());
     }
-    // The core checks the preconditions, because an unknown or deleted blob gets its own error, whatever they say.
-    let condition = upload::unchecked_condition(request.headers(), service, Some(blob))?;
-    let written = service.blobs.delete(&principal(request), blob, &condition).await?;
+    let object = record.payloads().find_map(|payload| payload.object.as_deref()).filter(|_| !service.is_foreign_object(blob));
+    remove_from(request, service, object.map(|object| object.bucket.as_str()), blob).await
+}
+
+/// Deletes a blob. `bucket` is its bucket, if it is an object of this node's owner.
+pub(crate) async fn remove_from(
+    request: &HttpRequest,
+    service: &Service,
+    bucket: Option<&str>,
+    blob: BlobId,
+) -> Result<HttpResponse, Error> {
+    let (author, options) = (principal(request), upload::options(request.headers(), Copies::default())?);
+    let written = match bucket {
+        Some(bucket) => service.buckets.delete(&author, bucket, blob, &options).await?,
+        None => service.blobs.delete(&author, blob, &options).await?,
+    };
     if request.query_string().split('&').any(|pair| pair.split('=').next() == Some("visible")) {
         service.blobs.make_visible(blob).await;
     }

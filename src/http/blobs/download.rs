@@ -34,8 +34,8 @@ use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::auth::link_query;
 use crate::auth::may::{Anybody, May, MayRead};
+use crate::auth::{freshness, link_query};
 use crate::blobs::headers::{self, EXPOSED, Subject, media_type, timing};
 use crate::errors::{HttpError, other_name};
 use crate::syntax::byteranges::Framing;
@@ -59,8 +59,18 @@ pub(crate) struct DownloadQuery {
     download: Option<String>,
 }
 
+/// The parameter of every read that can reach a bucket.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "it only describes the parameter, which `auth::freshness` reads")]
+pub(crate) struct StaleQuery {
+    /// In a strong bucket, answers from this node's own state, which may be outdated. This also works while the node
+    /// cannot reach a majority of the voting nodes. No value is needed.
+    stale: Option<String>,
+}
+
 /// Downloads a blob.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), DownloadQuery),
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), DownloadQuery, StaleQuery),
     responses((status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
         (status = 206, description = "The requested range; multiple ranges are returned as multipart/byteranges", body = Vec<u8>, content_type = "*/*"),
         (status = 304, description = "The client's cached copy is up to date"),
@@ -68,7 +78,7 @@ pub(crate) struct DownloadQuery {
         (status = 410, description = "The blob has been deleted", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json"),
         (status = 416, description = "The range starts beyond the end of the blob", content_type = "application/problem+json"),
-        (status = 503, description = "The content is not stored on this node, and the nodes that store it are not responding", content_type = "application/problem+json")))]
+        (status = 503, description = "The nodes that store the content are not responding, or the blob is in a strong bucket and too few voting nodes are reachable", content_type = "application/problem+json")))]
 #[route("/blobs/{id}", method = "GET", method = "HEAD")]
 pub(crate) async fn download(
     May(blob): MayRead<BlobId>,
@@ -80,7 +90,7 @@ pub(crate) async fn download(
 }
 
 /// Downloads a blob, using a URL that includes the file name.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), DownloadQuery),
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), ("name" = String, Path, description = "The file name"), DownloadQuery, StaleQuery),
     responses((status = 200, description = "The blob's content", body = Vec<u8>, content_type = "*/*"),
         (status = 404, description = "The blob does not exist, or the file name in the URL does not match", content_type = "application/problem+json")))]
 #[route("/blobs/{id}/{name}", method = "GET", method = "HEAD", guard = "names_a_file")]
@@ -185,10 +195,13 @@ pub(crate) async fn serve(
     let started = Instant::now();
     let wanted = query.version.as_deref().map(str::parse::<VersionId>).transpose()?;
     let found = match service.find(blob, wanted) {
-        Err(Error::UnknownBlob) if service.blobs.record(blob).await?.is_some() => service.find(blob, wanted)?,
+        Err(Error::UnknownBlob) if !freshness(request).has_passed_barrier() && service.blobs.record(blob).await?.is_some() => {
+            service.find(blob, wanted)?
+        }
         found => found?,
     };
     let now = (service.wall)();
+    #[expect(clippy::result_large_err, reason = "the error is a whole response, such as 304, which a box would slow down")]
     let select = |found: &Found| {
         if name.is_some_and(|name| found.payload.file_name.as_deref() != Some(name)) {
             return Err(other_name().into());

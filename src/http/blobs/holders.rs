@@ -13,11 +13,12 @@ use qrcode::render::svg;
 use crate::NO_STORE;
 use crate::auth::link_query;
 use crate::auth::may::{May, MayRead};
+use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
 /// Lists the nodes that store the current version of a blob.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
     responses((status = 200, description = "The nodes that store the blob", body = HoldersResponse),
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
         (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]
@@ -41,7 +42,7 @@ pub(crate) async fn holders(_may: MayRead, May(blob): MayRead<BlobId>, service: 
 /// Returns the blob's URL as a QR code.
 ///
 /// If the request was authorized by a shared link instead of a key, the QR code contains that shared link.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
     responses((status = 200, description = "The link as a QR code", body = String, content_type = "image/svg+xml"),
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json"),
         (status = 410, description = "The blob has been deleted", content_type = "application/problem+json")))]

@@ -20,14 +20,15 @@ use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, Sha256Digest, VersionId, wire};
 use gossip_cdn_schema::blobs::BlobResponse;
-use gossip_cdn_schema::headers::essence;
+use gossip_cdn_schema::headers::{ONE_COPY, essence};
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::links::{link, link_of};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::request::client_of;
 use gossip_cdn_service::auth::{Denial, Principal, Resource, Shared};
-use gossip_cdn_service::blobs::{Arrived, Condition, Copies};
+use gossip_cdn_service::blobs::{Arrived, Copies, WriteOptions};
+use gossip_cdn_service::buckets::RequiredBucket;
 use gossip_cdn_service::media::{BYTES, TypeDetector, bad_media_type};
 use gossip_cdn_service::quota::UploadMeter;
 use gossip_cdn_service::{Error, Service};
@@ -228,7 +229,8 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
         return Err(Error::Invalid("bad-query", "`from_version` can only be used with PUT /blobs/{id}.".to_owned()));
     }
     refuse_partial(headers)?;
-    let condition = condition(headers, service, target.blob)?;
+    let options = options(headers, copies)?;
+    service.blobs.check_condition(target.blob, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let given = target.name.or_else(|| query.name.clone()).or_else(|| header_name(headers));
     // curl declares everything that is not a file as a form.
@@ -256,11 +258,12 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
     let stored = service.blobs.receive(bytes.map(|chunk| meter.take(chunk?))).await?;
     drop(permit);
     check_digest(&expected, stored.sha256)?;
-    if let Some(object) = &target.object {
-        service.buckets.make(&author, &object.bucket).await?;
-    }
+    let bucket = target.object.is_some().then(|| RequiredBucket::CreatedBy(author.clone()));
     let arrived = Arrived { stored, media_type: detector.media_type(), file_name, object: target.object, is_public, author };
-    let written = service.blobs.publish(target.blob, vec![arrived], condition, copies).await?;
+    let written = match bucket {
+        Some(bucket) => vec![service.buckets.put(arrived, options, bucket).await?],
+        None => service.blobs.publish(target.blob, vec![arrived], options).await?,
+    };
     answer(upload, &written).await
 }
 
@@ -269,7 +272,8 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     let (headers, copies) = (request.headers(), upload.copies().await?);
     refuse_partial(headers)?;
     refuse_coding(headers)?;
-    let condition = condition(headers, service, None)?;
+    let options = options(headers, copies)?;
+    service.blobs.check_condition(None, &options).await?;
     let expected = digests::expected(headers).map_err(bad_digest)?;
     let client_timeout = service.settings.client_timeout;
     // The length of a form is more than that of its files.
@@ -285,7 +289,7 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
     if arrived.is_empty() {
         return Err(Error::Invalid("no-file", "The form contains no file. At least one part must have a file name.".to_owned()));
     }
-    let written = service.blobs.publish(None, arrived, condition, copies).await?;
+    let written = service.blobs.publish(None, arrived, options).await?;
     answer(upload, &written).await
 }
 
@@ -331,7 +335,7 @@ async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -
     // The response describes the restored version, which the client has not sent.
     [Right::Write, Right::Read].into_iter().try_for_each(|right| auth::check(request, right, Resource::Blob(blob)))?;
     let version = version.parse::<VersionId>()?;
-    let condition = condition(request.headers(), service, Some(blob))?;
+    let options = options(request.headers(), copies)?;
     let client_timeout = service.settings.client_timeout;
     while let Some(chunk) = body.next().await {
         if !chunk.map_err(|error| body::cut(error, client_timeout))?.is_empty() {
@@ -341,7 +345,7 @@ async fn restore(upload: &Upload, blob: BlobId, version: &str, copies: Copies) -
             ));
         }
     }
-    let written = service.blobs.restore(auth::principal(request), blob, version, &condition, copies).await?;
+    let written = service.blobs.restore(auth::principal(request), blob, version, &options).await?;
     answer(upload, &[written]).await
 }
 
@@ -359,6 +363,9 @@ async fn answer(Upload { request, query, service, .. }: &Upload, written: &[Writ
         HttpResponse::Created()
     };
     answer.insert_header((header::VARY, "Accept")).insert_header(NO_STORE);
+    if written.iter().any(|written| written.copies == 1) {
+        answer.insert_header(ONE_COPY);
+    }
     if let [written] = written {
         let location = if written.blob.is_of_key() {
             link_of(&origin, written.blob, written.payload.as_ref())
@@ -394,34 +401,14 @@ fn describe(request: &HttpRequest, service: &Service, origin: &str, written: &Wr
     Ok(described)
 }
 
-/// The preconditions. If one already fails, the client gets its answer before the body is read. The core checks them
-/// again, and the history decides.
-pub(crate) fn condition(headers: &HeaderMap, service: &Service, blob: Option<BlobId>) -> Result<Condition, Error> {
-    let condition = unchecked_condition(headers, service, blob)?;
-    condition.check()?;
-    Ok(condition)
-}
-
-/// The preconditions, with the name of the request if it has one.
-pub(crate) fn unchecked_condition(headers: &HeaderMap, service: &Service, blob: Option<BlobId>) -> Result<Condition, Error> {
-    let conditional = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name));
-    if !conditional {
-        return Ok(Condition::default());
-    }
-    let record = match blob {
-        Some(blob) => service.store.blob(blob)?,
-        None => None,
-    };
-    let winner = record.as_ref().and_then(|record| record.winner());
-    let winner = winner.and_then(|winner| winner.content.payload().map(|payload| (payload.hash, winner.stamp)));
-    let condition = conditional::of_write(headers, winner, (service.wall)()).map_err(|conditional::Malformed| {
+/// The options of a write: its preconditions, and the name of the request if it has one.
+pub(crate) fn options(headers: &HeaderMap, copies: Copies) -> Result<WriteOptions, Error> {
+    let condition = conditional::of_write(headers).map_err(|conditional::Malformed| {
         Error::Invalid("bad-precondition", "If-Match and If-None-Match must be * or a list of entity tags in quotes.".to_owned())
     })?;
-    let Some(name) = headers.get("idempotency-key") else { return Ok(condition) };
-    let name = name.to_str().ok().filter(|name| !name.is_empty());
-    Ok(condition.named(
-        name.ok_or_else(|| Error::Invalid("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned()))?,
-    ))
+    let bad_name = || Error::Invalid("bad-idempotency-key", "Idempotency-Key must be ASCII text, such as a new GUID.".to_owned());
+    let name = headers.get("idempotency-key").map(|name| name.to_str().ok().filter(|name| !name.is_empty()).ok_or_else(bad_name));
+    Ok(WriteOptions { condition, name: name.transpose()?.map(str::to_owned), copies, awaits_visibility: false })
 }
 
 /// Refuses a body that is not a whole payload.

@@ -10,11 +10,12 @@ use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{May, MayRead};
+use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
 /// Lists the current version of a blob and any versions that conflict with it.
-#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID")),
+#[utoipa::path(tag = "blobs", params(("id" = String, Path, description = "The blob's GUID"), StaleQuery),
     responses((status = 200, description = "The versions, starting with the current one", body = Versions),
         (status = 404, description = "The blob does not exist", content_type = "application/problem+json")))]
 #[get("/blobs/{id}/versions")]
@@ -42,7 +43,7 @@ fn reason(record: &Record) -> String {
             format!("Version {} is the only live version: it replaces all other writes that this node has seen.", only.id())
         }
         [winner, second, ..] if winner.origin.is_history() && !second.origin.is_history() => {
-            "The conditional write won. A majority of the voters accepted it, so a concurrent write cannot override it.".to_owned()
+            "The ordered write won. A majority of the voters accepted it, so a concurrent write cannot override it.".to_owned()
         }
         [winner, second, ..] if winner.stamp > second.stamp => format!(
             "The later write won. The versions are concurrent, so their timestamps decide: timestamp {} from node {} is \

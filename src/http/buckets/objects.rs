@@ -11,8 +11,8 @@ use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::{Error, Service, objects};
 
-use crate::auth::may::{Anybody, May, MayCreate, MayDelete, MayRead};
-use crate::blobs::download::{self, DownloadQuery};
+use crate::auth::may::{Anybody, May, MayCreate, MayDelete, MayRead, Target as _};
+use crate::blobs::download::{self, DownloadQuery, StaleQuery};
 use crate::blobs::upload::{Target, Upload, UploadQuery};
 use crate::buckets::keys::KeyPath;
 use crate::errors::HttpError;
@@ -38,10 +38,11 @@ fn names_a_key(request: &GuardContext<'_>) -> bool {
 }
 
 /// Downloads an object. For a folder, returns its `index.html`, or a file listing if there is none.
-#[utoipa::path(tag = "buckets", params(KeyParams, DownloadQuery, FolderQuery),
+#[utoipa::path(tag = "buckets", params(KeyParams, DownloadQuery, FolderQuery, StaleQuery),
     responses((status = 200, description = "The object's content. The Blob header contains its GUID. Range and conditional requests are supported", body = Vec<u8>, content_type = "*/*"),
         (status = 302, description = "The key is a folder; redirects to the path with a trailing slash"),
         (status = 404, description = "The object does not exist. The body is the bucket's 404.html, if there is one"),
+        (status = 503, description = "The nodes that store the content are not responding, or the bucket is strong and too few voting nodes are reachable", content_type = "application/problem+json"),
         (status = 410, description = "The object has been deleted", content_type = "application/problem+json")))]
 #[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
 pub(crate) async fn read_object(may: MayRead<KeyPath>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
@@ -69,11 +70,17 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 ///
 /// The headers Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires are stored with the
 /// object and returned with downloads.
+///
+/// The response waits until a second node has the bytes. If no other node would keep them, it has the header
+/// `Durable-Copies: 1`. In a strong bucket, all requests with the same Idempotency-Key and body write at most once.
 #[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 201, description = "The object was created", body = BlobResponse),
         (status = 200, description = "The existing object was replaced", body = BlobResponse),
         (status = 202, description = "Stored, but on fewer nodes than requested", body = BlobResponse),
+        (status = 503, description = "Too few nodes are reachable; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The write timed out waiting for other nodes; it may still take effect", content_type = "application/problem+json"),
+        (status = 507, description = "There is no space for the object or its second copy; nothing was written", content_type = "application/problem+json"),
         (status = "4XX", description = "The request was rejected; the body explains why", content_type = "application/problem+json")))]
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) -> HttpResponse {
@@ -88,6 +95,8 @@ pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) ->
     responses((status = 204, description = "Deleted; the Version header identifies the deletion marker"),
         (status = 404, description = "The object does not exist", content_type = "application/problem+json"),
         (status = 410, description = "The object had already been deleted", content_type = "application/problem+json"),
+        (status = 503, description = "Too few nodes are reachable; nothing was written", content_type = "application/problem+json"),
+        (status = 504, description = "The write timed out waiting for other nodes; it may still take effect", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn delete_object(
@@ -98,7 +107,11 @@ pub(crate) async fn delete_object(
     if path.key.is_empty() {
         return Err(Error::Invalid("no-key", format!("Missing key. To remove the bucket, use DELETE /-/buckets/{}.", path.bucket)).into());
     }
-    let answer = crate::blobs::delete::remove(&request, &service, path.id(), None).await;
+    if !service.barriers.is_strong(path.resource())? {
+        // The record of a new object may be on its way.
+        service.blobs.record(path.id()).await?;
+    }
+    let answer = crate::blobs::delete::remove_from(&request, &service, Some(&path.bucket), path.id()).await;
     answer.map_err(|error| HttpError::from(if matches!(error, Error::UnknownBlob) { Error::UnknownKey } else { error }))
 }
 

@@ -3,14 +3,17 @@
 //! Pages in such a bucket may run scripts, which can send any request to that host name. For this reason, the node's
 //! APIs are not available under that host name.
 
+use std::rc::Rc;
+
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::barriers::Freshness;
 
 use crate::auth::may::Target as _;
 use crate::blobs::download;
@@ -56,7 +59,11 @@ async fn answer(request: &HttpRequest, service: &Data<Service>, bucket: &str) ->
     let path = KeyPath::new(service.buckets.owner, bucket, request.path().strip_prefix('/').unwrap_or_default())?;
     let answer = async {
         auth::admit(request, service, Some(path.clone()), None).await?;
-        auth::check(request, Right::Read, path.resource())?;
+        if !service.settings.is_locked {
+            // The visitors of a site have no credentials, even where nobody needs any.
+            request.extensions_mut().insert(Rc::new(Freshness::anonymous()));
+        }
+        auth::check_fresh(request, Right::Read, path.resource()).await?;
         super::answer(request, service, &path, ContentPolicy::Site).await.map_err(download::shared)
     };
     let mut answer = answer.await.unwrap_or_else(HttpResponse::from_error);

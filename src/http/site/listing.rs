@@ -18,8 +18,9 @@ use crate::page::ASSETS;
 const LIMIT: usize = 1000;
 
 /// The page of a folder's list that follows the key `after`.
-pub(crate) fn answer(request: &HttpRequest, service: &Service, path: &KeyPath, after: &str) -> Result<HttpResponse, Error> {
-    let page = service.store.objects(path.owner, &path.bucket, KeyQuery { prefix: &path.key, delimiter: "/", after, limit: LIMIT })?;
+pub(crate) async fn answer(request: &HttpRequest, service: &Service, path: &KeyPath, after: &str) -> Result<HttpResponse, Error> {
+    let query = KeyQuery { prefix: &path.key, delimiter: "/", after, limit: LIMIT };
+    let page = service.buckets.of(path.owner).keys(&auth::freshness(request), &path.bucket, query).await?;
     // The links on the page must carry the token of the shared link that opened it.
     let (only, also) =
         auth::link_query(request).map(|query| (format!("?{}", Text(&query)), format!("&amp;{}", Text(&query)))).unwrap_or_default();

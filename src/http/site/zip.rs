@@ -25,6 +25,7 @@ use rawzip::ZipArchiveWriter;
 use rawzip::time::UtcDateTime;
 use tokio::sync::mpsc;
 
+use crate::auth;
 use crate::buckets::keys::KeyPath;
 use crate::syntax::disposition::content_disposition;
 
@@ -33,10 +34,10 @@ const MAX_FILES: usize = 10_000;
 const MEDIA_TYPE: &str = "application/zip";
 
 /// Answers with all files in a folder and below it.
-pub(crate) fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
+pub(crate) async fn answer(request: &HttpRequest, service: &Data<Service>, folder: &KeyPath) -> Result<HttpResponse, Error> {
     let permit = service.pools.admit_zip(client_of(request))?;
     let query = KeyQuery { prefix: &folder.key, limit: MAX_FILES, ..KeyQuery::default() };
-    let page = service.store.objects(folder.owner, &folder.bucket, query)?;
+    let page = service.buckets.of(folder.owner).keys(&auth::freshness(request), &folder.bucket, query).await?;
     if page.next.is_some() {
         let detail =
             format!("A zip archive can contain at most {MAX_FILES} files. Download the subfolders separately, or use an S3 client.");

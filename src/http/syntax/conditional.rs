@@ -13,9 +13,9 @@
 use std::time::SystemTime;
 
 use actix_web::http::header::{self, HeaderMap, HeaderName};
+use gossip_cdn_protocol::model::condition::{Condition, Precondition, Tag};
 use gossip_cdn_protocol::{ContentHash, Record, Stamp, WallTime};
 use gossip_cdn_schema::headers::entity_tag;
-use gossip_cdn_service::blobs::Condition;
 use gossip_cdn_service::preconditions::{ReadConditions, ReadOutcome, last_modified};
 
 /// A precondition that breaks the grammar.
@@ -32,38 +32,39 @@ enum Tags {
 }
 
 impl Tags {
-    /// Whether a winner with that hash matches; `None` is an unknown or deleted blob.
-    fn matches(&self, winner: Option<ContentHash>) -> bool {
-        match (self, winner) {
-            (_, None) => false,
-            (Self::Any, Some(_)) => true,
-            (Self::Of(tags), Some(hash)) => tags.contains(&hash.tag()),
+    /// Whether a payload with that hash matches.
+    fn matches(&self, hash: ContentHash) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Of(tags) => tags.contains(&hash.tag()),
+        }
+    }
+
+    /// The precondition `any` for `*`, or else what `of` makes of the list.
+    fn precondition(self, any: Precondition, of: fn(Vec<Tag>) -> Precondition) -> Precondition {
+        match self {
+            Self::Any => any,
+            Self::Of(tags) => of(tags.into_iter().map(Tag::Content).collect()),
         }
     }
 }
 
-/// The preconditions of a write, checked in the order of RFC 9110 section 13.2.2. `Malformed` refuses the write.
-///
-/// `If-Unmodified-Since` becomes a condition on the winner seen now, so that it too is checked in one step with the
-/// write. If that winner is newer than the date, no winner meets the condition.
-pub(crate) fn of_write(headers: &HeaderMap, winner: Option<(ContentHash, Stamp)>, now: WallTime) -> Result<Condition, Malformed> {
-    let if_match = tags(headers, &header::IF_MATCH, Comparison::Strong)?;
-    let if_none_match = tags(headers, &header::IF_NONE_MATCH, Comparison::Weak)?;
-    let unmodified = || {
-        let since = date(headers, &header::IF_UNMODIFIED_SINCE)?;
-        let (hash, stamp) = winner?;
-        Some(Tags::Of(if last_modified(stamp, now) <= since { vec![hash.tag()] } else { Vec::new() }))
-    };
-    let if_match = if_match.or_else(unmodified);
-    Ok(Condition::new(winner.map(|(hash, _)| hash), move |winner| {
-        if_match.as_ref().is_none_or(|tags| tags.matches(winner)) && if_none_match.as_ref().is_none_or(|tags| !tags.matches(winner))
-    }))
+/// The preconditions of a write. `If-Match` overrides `If-Unmodified-Since` (RFC 9110 section 13.2.2). `Malformed`
+/// refuses the write.
+pub(crate) fn of_write(headers: &HeaderMap) -> Result<Condition, Malformed> {
+    let if_match =
+        tags(headers, &header::IF_MATCH, Comparison::Strong)?.map(|tags| tags.precondition(Precondition::Exists, Precondition::HasTag));
+    let if_none_match = tags(headers, &header::IF_NONE_MATCH, Comparison::Weak)?
+        .map(|tags| tags.precondition(Precondition::Absent, Precondition::LacksTag));
+    let since = date(headers, &header::IF_UNMODIFIED_SINCE).and_then(|since| since.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let unmodified = since.map(|since| Precondition::UnmodifiedSince(since.as_secs()));
+    Ok(Condition(if_match.or(unmodified).into_iter().chain(if_none_match).collect()))
 }
 
 /// Checks the preconditions of a read in the order of RFC 9110 section 13.2.2.
 pub(crate) fn of_read(headers: &HeaderMap, hash: ContentHash, stamp: Stamp, now: WallTime) -> ReadOutcome {
     // A malformed header matches nothing.
-    let matches = |name, comparison| tags(headers, name, comparison).map_or(Some(false), |tags| tags.map(|tags| tags.matches(Some(hash))));
+    let matches = |name, comparison| tags(headers, name, comparison).map_or(Some(false), |tags| tags.map(|tags| tags.matches(hash)));
     let conditions = ReadConditions {
         if_match: matches(&header::IF_MATCH, Comparison::Strong),
         if_none_match: matches(&header::IF_NONE_MATCH, Comparison::Weak),
@@ -238,13 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn a_date_on_a_write_becomes_a_demand_for_the_winner_seen() {
-        let map = |date| headers(&[(header::IF_UNMODIFIED_SINCE, date)]);
-        let winner = Some((hash(), stamp()));
-        let holds = |date, winner| of_write(&map(date), winner, LATER).unwrap().check().is_ok();
-        assert!(holds(THEN, winner) && !holds(BEFORE, winner));
-        assert!(holds(BEFORE, None), "a blob never written has no date");
-        assert!(of_write(&headers(&[(header::IF_NONE_MATCH, "\"")]), None, LATER).is_err());
+    fn a_date_on_a_write_counts_only_without_if_match() {
+        let read = |lines: &[(HeaderName, &str)]| of_write(&headers(lines)).map(|condition| condition.0);
+        let (date, absent) = ((header::IF_UNMODIFIED_SINCE, THEN), (header::IF_NONE_MATCH, "*"));
+        assert_eq!(read(&[date.clone(), absent]), Ok(vec![Precondition::UnmodifiedSince(784_111_777), Precondition::Absent]));
+        assert_eq!(
+            read(&[date, (header::IF_MATCH, &entity_tag(&hash()))]),
+            Ok(vec![Precondition::HasTag(vec![Tag::Content(hash().tag())])])
+        );
+        assert_eq!(read(&[(header::IF_UNMODIFIED_SINCE, "yesterday")]), Ok(vec![]));
+        assert_eq!(read(&[(header::IF_NONE_MATCH, "\"")]), Err(Malformed));
     }
 
     #[test]

@@ -34,14 +34,19 @@ impl Link {
     /// The link before the first slot.
     pub const START: Self = Self { slot: 0, hash: ContentHash([0; 32]) };
 
-    /// The link of the next slot, which has that batch.
+    /// The link of the next slot, which has that batch. Outcomes leave the hash as it is, so that a newcomer can
+    /// compute the chain after they are deleted.
     #[must_use]
     pub fn then(self, batch: &Batch) -> Self {
+        if batch.outcomes().is_some() {
+            return Self { slot: self.slot + 1, ..self };
+        }
         let mut hasher = Hasher::new_derive_key("gossip-cdn 2026 chain of decided slots");
         hasher.update(&self.hash.0);
         for entry in batch.entries.iter() {
             match entry {
                 Entry::Message(message) => hash_message(hasher.update(b"m"), message),
+                Entry::Outcomes(_) => {}
                 Entry::Epoch(epoch) => {
                     hash_numbers(hasher.update(b"e"), &[epoch.number, epoch.voters.len() as u64]);
                     epoch.voters.iter().for_each(|voter| _ = hasher.update(voter.0.as_bytes()));
@@ -92,5 +97,13 @@ mod tests {
         let entries = messages.into_iter().map(Entry::Message).chain([1, 2].map(|voter| Entry::Epoch(Epoch::founding([node(voter)]))));
         let hashes: Vec<_> = entries.map(|entry| Link::START.then(&Batch::of(vec![entry])).then(&Batch::default()).hash).collect();
         assert_eq!(hashes.iter().collect::<BTreeSet<_>>().len(), hashes.len());
+    }
+
+    #[test]
+    fn a_node_that_never_saw_a_slot_of_outcomes_computes_the_same_chain() {
+        let epoch = Batch::of(vec![Entry::Epoch(Epoch::founding([node(1)]))]);
+        let before = Link::START.then(&epoch);
+        let (applied, skipped) = (before.then(&Batch::of(vec![Entry::Outcomes(Default::default())])), Link { slot: 2, ..before });
+        assert_eq!(applied.then(&epoch), skipped.then(&epoch));
     }
 }

@@ -65,9 +65,10 @@ impl Delivery {
         self.ordered.get(&id.origin).is_some_and(|last| id.sequence <= *last)
     }
 
-    /// The next slot is decided.
+    /// That slot is decided, and any slots since the last one held outcomes.
     pub(super) fn on_decided(&mut self, slot: u64, batch: Batch) {
-        self.decided.push_back((slot, batch));
+        // For delivery, a slot of outcomes is empty.
+        self.decided.push_back((slot, if batch.outcomes().is_some() { Batch::default() } else { batch }));
     }
 
     /// Gives the next place to a message that is delivered now.
@@ -100,6 +101,6 @@ impl Delivery {
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
         assert!(self.number <= self.index, "the count of ordered messages must not exceed the count of delivered messages");
-        assert!(self.decided.front().is_none_or(|(slot, _)| *slot == self.slot + 1), "log slots must be delivered in order");
+        assert!(self.decided.front().is_none_or(|(slot, _)| *slot > self.slot), "log slots must be delivered in order");
     }
 }

@@ -7,6 +7,7 @@
 //!    readable.
 //! 3. A message's index is its position (1, 2, 3, ...) in this node's delivery order. Indexes have no gaps and are
 //!    never reused.
+//! 4. Old slots of outcomes are deleted ([`super::tail`]), so the log has holes. No other slot is ever missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use crate::history::epoch::Epoch;
 use crate::history::message::{Channel, Message, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch};
 use crate::model::error::StoreError;
-use crate::model::ids::NodeId;
+use crate::model::ids::{NodeId, PublicKey};
 use crate::model::time::WallTime;
 
 /// How a history began.
@@ -31,9 +32,38 @@ pub struct Founding {
     /// The nodes that vote in its first epoch beside the founder.
     #[serde(default)]
     pub others: [Option<NodeId>; 2],
+    /// For a history that a recovery founded: the first history of its line, and its own timeline, which is at least 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub descent: Option<(Uuid, u16)>,
+    /// Whether the founder had no records, so that the log tells everything that was written.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub began_empty: bool,
 }
 
 impl Founding {
+    /// The first history of its line. A history that no recovery founded is its own ancestor.
+    pub fn ancestor(&self) -> Uuid {
+        self.descent.map_or(self.id, |(ancestor, _)| ancestor)
+    }
+
+    /// How it ranks among the histories of its line: each recovery takes a greater number.
+    pub fn timeline(&self) -> u16 {
+        self.descent.map_or(0, |(_, timeline)| timeline)
+    }
+
+    /// Whether a recovery has replaced that history by this one.
+    pub fn succeeds(&self, other: &Self) -> bool {
+        self.ancestor() == other.ancestor() && self.timeline() > other.timeline()
+    }
+
+    /// The origin of the versions that it decides. `network` is the key of a closed network.
+    pub fn origin(&self, network: Option<PublicKey>) -> NodeId {
+        match self.descent {
+            Some((ancestor, timeline)) => NodeId::of_timeline(self.id, ancestor, timeline, network),
+            None => NodeId::of_history(self.id, network),
+        }
+    }
+
     /// The first epoch.
     pub fn epoch(&self) -> Epoch {
         Epoch::founding(self.others.iter().flatten().copied().chain([self.founder]))
@@ -72,10 +102,9 @@ impl Owner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HistoryChange {
     /// This node belongs to that history from here on. Its own undelivered messages follow, with new numbers, as
-    /// [`HistoryChange::Keep`].
+    /// [`HistoryChange::Keep`]. Deletes the slots of outcomes of the history that the node leaves.
     Join(Founding),
-    /// Stores a message that is not delivered here yet: a causal one, or one of this node's own ordered ones. The disk
-    /// keeps its [`Message::proposed_payload`] for as long.
+    /// Stores a message that is not delivered here yet: a causal one, or one of this node's own ordered ones.
     Keep(Message),
     /// Marks a stored message of this node's own as withheld: no other node gets it before [`HistoryChange::Release`].
     Withhold(MessageId),
@@ -91,8 +120,18 @@ pub enum HistoryChange {
     /// that slot.
     Accept(u64, Accepted),
     /// The next slot is decided, and that epoch is in force after it. Adds its [`Link`], and deletes what was
-    /// accepted for the slot.
+    /// accepted for the slot. The versions in a slot of outcomes are among the records of the same persist.
     Decide(u64, Batch, Epoch),
+    /// The slots up to that one are decided, and held outcomes that others have deleted. Adds a [`Link`] for the last
+    /// one, with the hash of the link before, and deletes what was accepted for them.
+    Skip(u64),
+    /// Deletes the decided slots of outcomes up to that one, with their links.
+    Cut(u64),
+    /// The records may lack versions of the slots up to that one; 0 stands for the founder's records from before the
+    /// first slot. Raises [`Remembered::lacks`].
+    Lack(u64),
+    /// The records have all versions up to that slot. Clears [`Remembered::lacks`], unless that names a later slot.
+    CaughtUp(u64),
     /// A message is delivered here. Deletes it from the undelivered ones.
     Deliver(Place, Message),
     /// All slots up to that one are delivered here.
@@ -107,7 +146,8 @@ impl HistoryChange {
             Self::Keep(message) => message.id.channel == Channel::Ordered,
             Self::Decide(_, batch, _) => batch.messages().count() == batch.entries.len(),
             Self::Deliver(place, _) => place.order.is_some(),
-            Self::Reach(_) => true,
+            Self::Reach(_) | Self::Cut(_) => true,
+            Self::Skip(_) | Self::Lack(_) | Self::CaughtUp(_) => false,
             Self::Join(_) | Self::Withhold(_) | Self::Release | Self::Forget(_) => false,
             Self::Own(_) | Self::Promise(_) | Self::Accept(..) => false,
         }
@@ -149,7 +189,9 @@ pub struct Remembered {
     pub accepted: BTreeMap<u64, Accepted>,
     /// The last slot decided here.
     pub decided: u64,
-    /// The epoch in force after that slot; `None` for the founding one.
+    /// Set while the records may lack versions of the slots up to that one.
+    pub lacks: Option<u64>,
+    /// The epoch in force after the last decided slot; `None` for the founding one.
     pub epoch: Option<Epoch>,
     /// Stored messages that are not delivered here.
     pub kept: Vec<Message>,
@@ -174,10 +216,13 @@ pub trait HistoryStore {
     /// Everything but the delivered messages. Read once at a start, and after [`HistoryChange::Join`].
     fn remembered(&self) -> Result<Remembered, StoreError>;
 
-    /// At most `limit` decided slots, from slot `from` on.
+    /// At most `limit` decided slots, from slot `from` on. Slots that were cut or skipped are left out.
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError>;
 
-    /// The link of a decided slot.
+    /// The numbers of all decided slots of outcomes that are here, in ascending order. Read once at a start.
+    fn tail(&self) -> Result<Vec<u64>, StoreError>;
+
+    /// The link of a decided slot, unless the slot was cut or skipped. The last decided slot always has one.
     fn link(&self, slot: u64) -> Result<Option<Link>, StoreError>;
 
     /// The ballot of a decided slot, if its batch is the one that this node accepted last for it.

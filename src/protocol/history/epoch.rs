@@ -37,6 +37,11 @@ impl Epoch {
         self.voters.iter().copied().filter(|voter| *voter != me).collect()
     }
 
+    /// Whether that node is the only voter.
+    pub fn is_only(&self, node: NodeId) -> bool {
+        self.voters.len() == 1 && self.voters.contains(&node)
+    }
+
     /// Whether `nodes` holds more than half of the voters; others in it do not count.
     pub fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let learners = is_planted(Bug::LearnerCounted) && !self.voters.is_empty();

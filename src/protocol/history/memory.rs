@@ -18,7 +18,12 @@ struct Tables {
     founding: Option<Founding>,
     promised: Option<Ballot>,
     accepted: BTreeMap<u64, Accepted>,
-    slots: BTreeMap<u64, (Batch, Epoch)>,
+    slots: BTreeMap<u64, Batch>,
+    /// The numbers of the slots of outcomes.
+    tail: BTreeSet<u64>,
+    decided: u64,
+    epoch: Option<Epoch>,
+    lacks: Option<u64>,
     links: BTreeMap<u64, (Link, Option<Ballot>)>,
     kept: BTreeMap<MessageId, Message>,
     withheld: BTreeSet<MessageId>,
@@ -28,6 +33,28 @@ struct Tables {
     last: BTreeMap<(Channel, NodeId), u64>,
     slot: u64,
     owner: Option<Owner>,
+}
+
+impl Tables {
+    fn last_link(&self) -> Link {
+        self.links.get(&self.decided).map_or(Link::START, |(link, _)| *link)
+    }
+
+    fn decide(&mut self, link: Link, ballot: Option<Ballot>) {
+        self.decided = link.slot;
+        self.links.insert(link.slot, (link, ballot));
+        self.accepted.retain(|accepted, _| *accepted > link.slot);
+    }
+
+    fn cut(&mut self, last: u64) {
+        while let Some(slot) = self.tail.first().copied().filter(|slot| *slot <= last) {
+            self.tail.remove(&slot);
+            self.slots.remove(&slot);
+            if slot != self.decided {
+                self.links.remove(&slot);
+            }
+        }
+    }
 }
 
 /// All histories that a node ever belonged to.
@@ -55,6 +82,7 @@ impl MemoryHistory {
     /// If slots or places are not given in order, or an origin's messages are not delivered in order.
     pub fn apply(&mut self, change: HistoryChange) {
         if let HistoryChange::Join(founding) = change {
+            self.tables().cut(u64::MAX);
             self.founding = Some(founding);
         }
         let tables = self.tables();
@@ -79,13 +107,20 @@ impl MemoryHistory {
                 tables.accepted.insert(slot, accepted);
             }
             HistoryChange::Decide(slot, batch, epoch) => {
-                assert_eq!(slot, tables.slots.keys().next_back().map_or(1, |last| last + 1), "log slots must be decided in order");
-                let link = tables.links.get(&(slot - 1)).map_or(Link::START, |(link, _)| *link).then(&batch);
+                assert_eq!(slot, tables.decided + 1, "log slots must be decided in order");
                 let accepted = tables.accepted.get(&slot).filter(|accepted| accepted.batch == batch);
-                tables.links.insert(slot, (link, accepted.map(|accepted| accepted.ballot)));
-                tables.accepted.retain(|accepted, _| *accepted > slot);
-                tables.slots.insert(slot, (batch, epoch));
+                tables.decide(tables.last_link().then(&batch), accepted.map(|accepted| accepted.ballot));
+                tables.tail.extend(batch.outcomes().map(|_| slot));
+                tables.slots.insert(slot, batch);
+                tables.epoch = Some(epoch);
             }
+            HistoryChange::Skip(slot) => {
+                assert!(slot > tables.decided, "only undecided log slots may be skipped");
+                tables.decide(Link { slot, ..tables.last_link() }, None);
+            }
+            HistoryChange::Cut(slot) => tables.cut(slot),
+            HistoryChange::Lack(slot) => tables.lacks = tables.lacks.max(Some(slot)),
+            HistoryChange::CaughtUp(slot) => tables.lacks = tables.lacks.filter(|lacks| *lacks > slot),
             HistoryChange::Deliver(place, message) => {
                 assert_eq!(place.index, tables.places.len() as u64 + 1, "delivery indexes must be consecutive");
                 // A withheld message with this name may be a different one, until the two are compared.
@@ -106,14 +141,23 @@ impl MemoryHistory {
     pub fn said(&self) -> impl Iterator<Item = &Message> {
         let tables = self.current();
         let accepted = tables.accepted.values().map(|accepted| &accepted.batch);
-        let batches = accepted.chain(tables.slots.values().map(|(batch, _)| batch));
+        let batches = accepted.chain(tables.slots.values());
         tables.kept.values().chain(tables.messages.values()).chain(batches.flat_map(Batch::messages))
     }
 
     /// The epoch in force after the last slot.
     pub fn epoch(&self) -> Option<Epoch> {
-        let last = self.current().slots.values().next_back().map(|(_, epoch)| epoch.clone());
-        last.or_else(|| self.founding.map(|founding| founding.epoch()))
+        self.current().epoch.clone().or_else(|| self.founding.map(|founding| founding.epoch()))
+    }
+
+    /// The last slot decided.
+    pub fn decided(&self) -> u64 {
+        self.current().decided
+    }
+
+    /// Whether the records may lack versions of the slots that are decided.
+    pub fn is_incomplete(&self) -> bool {
+        self.current().lacks.is_some()
     }
 
     /// Every withheld message.
@@ -158,8 +202,9 @@ impl HistoryStore for MemoryHistory {
             left: self.tables.keys().copied().filter(is_left).collect(),
             promised: tables.promised,
             accepted: tables.accepted.clone(),
-            decided: tables.slots.keys().next_back().map_or(0, |last| *last),
-            epoch: tables.slots.values().next_back().map(|(_, epoch)| epoch.clone()),
+            decided: tables.decided,
+            lacks: tables.lacks,
+            epoch: tables.epoch.clone(),
             kept: tables.kept.values().cloned().collect(),
             withheld: tables.withheld.clone(),
             owner: tables.owner.clone(),
@@ -172,7 +217,11 @@ impl HistoryStore for MemoryHistory {
     }
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError> {
-        Ok(self.current().slots.range(from..).take(limit).map(|(slot, (batch, _))| (*slot, batch.clone())).collect())
+        Ok(self.current().slots.range(from..).take(limit).map(|(slot, batch)| (*slot, batch.clone())).collect())
+    }
+
+    fn tail(&self) -> Result<Vec<u64>, StoreError> {
+        Ok(self.current().tail.iter().copied().collect())
     }
 
     fn link(&self, slot: u64) -> Result<Option<Link>, StoreError> {

@@ -25,7 +25,8 @@ use crate::model::version::MAX_TEXT;
 
 /// Largest body of a message, in bytes.
 pub const MAX_BODY: usize = 64 << 10;
-/// The media type of conditional writes. Clients can neither send nor read these messages.
+/// The media type under which earlier releases logged conditional writes. Such messages have no effect any more, and
+/// clients can neither send nor read them.
 pub const INTERNAL_MEDIA_TYPE: &str = "application/vnd.gossip-cdn.conditional-write";
 /// Most origins of one history. This version does not support networks in which more nodes send messages.
 pub const MAX_ORIGINS: usize = 10_000;
@@ -191,6 +192,12 @@ pub enum MessageError {
     /// A list has more entries than one call may have.
     #[error("a list in the request or response has too many entries")]
     TooMany,
+    /// The version of an ordered write breaks a rule.
+    #[error("{0}")]
+    Version(#[from] crate::model::version::Malformed),
+    /// Outcomes share their slot with other entries, or make a version in the name of a node.
+    #[error("a log entry for ordered writes is malformed")]
+    InvalidOutcomes,
     /// Bytes that are valid text must travel as text, so that equal messages are written alike.
     #[error("a message body that is valid UTF-8 must be sent as text, not as base64")]
     NotCanonical,

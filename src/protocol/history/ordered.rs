@@ -24,11 +24,15 @@
 //!
 //! A coordinator may propose a message only after it has delivered the message's causal dependencies. The caller
 //! supplies that check ([`Ready`]).
+//!
+//! The caller proposes the outcomes of ordered writes itself, when the next slot is free ([`Ordered::is_open`]). If
+//! both messages and writes wait, they take turns.
 
 mod coordinating;
 mod forwarded;
 mod steps;
 mod voting;
+mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -66,8 +70,10 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(16);
 /// How long a Commit waits for an Update to go along with: longer than one client takes from one message to the next.
 pub const COMMIT_DELAY: Duration = Duration::from_millis(5);
-/// A voter takes over as coordinator when this many consecutive slots contain only messages from its own clients. This
-/// saves forwarding each message to another node.
+/// How long a coordinator waits before it repeats a step to a voter that had to catch up first.
+const LAG_PAUSE: Duration = Duration::from_millis(100);
+/// A voter takes over as coordinator when this many consecutive slots contain only messages or writes of its own
+/// clients. This saves forwarding each of them to another node.
 pub const TAKEOVER_SLOTS: u32 = 16;
 /// If a participant hears nothing of its transaction for this long, the transaction is over for it. A rollback takes
 /// less time to arrive.
@@ -89,6 +95,10 @@ pub enum OrderedEffect {
     Reached(u64, Batch),
     /// The decision of a slot is durable here. Each slot is reported once, in order.
     Decided(u64, Batch),
+    /// The slots up to that one were passed over, and that is on its way to the disk.
+    Skipping(u64),
+    /// That is durable now.
+    Skipped(u64),
     /// Hand these messages over to that node, a coordinator or a voter. Report the end of the call with
     /// [`Ordered::on_handed_over`].
     HandOver(NodeId, Vec<Message>),
@@ -104,6 +114,7 @@ enum AfterOrdered {
     OwnConfirm(Ballot),
     OwnReceived(Ballot, u64),
     Decided(u64, Batch),
+    Skipped(u64),
 }
 
 /// The state of the ordered channel at one node.
@@ -151,8 +162,14 @@ pub struct Ordered {
     votes: BTreeMap<NodeId, (Ballot, u64)>,
     /// Whether this node starts no ballot, because it does not know yet whether it remembers all its votes.
     silent: bool,
-    /// How many slots in a row that this node voted on had messages, all of them its own.
+    /// How many slots in a row that this node voted on had messages or writes, all of them its own.
     own_slots: u32,
+    /// Whether the caller would propose outcomes if this node coordinated.
+    has_writes: bool,
+    /// Whether the last slot had no outcomes, so that waiting writes come before waiting messages.
+    is_turn_of_writes: bool,
+    /// For how many slots after the last decided one this node accepts batches; at most [`MAX_AHEAD`].
+    pub(super) window: u64,
     disk: VecDeque<Vec<AfterOrdered>>,
 }
 
@@ -188,6 +205,9 @@ impl Ordered {
             votes: BTreeMap::new(),
             silent: false,
             own_slots: 0,
+            has_writes: false,
+            is_turn_of_writes: true,
+            window: MAX_AHEAD as u64,
             disk: VecDeque::new(),
         }
     }
@@ -236,7 +256,7 @@ impl Ordered {
     fn has_accepted_durably(&self, slot: u64, batch: &Batch) -> bool {
         let accepts = |then: &AfterOrdered| match then {
             AfterOrdered::OwnReceived(_, of) | AfterOrdered::Answer(_, Vote::Received { slot: of, .. }) => *of == slot,
-            AfterOrdered::Answer(..) | AfterOrdered::OwnConfirm(_) | AfterOrdered::Decided(..) => false,
+            AfterOrdered::Answer(..) | AfterOrdered::OwnConfirm(_) | AfterOrdered::Decided(..) | AfterOrdered::Skipped(_) => false,
         };
         self.accepted.get(&slot).is_some_and(|accepted| accepted.batch == *batch) && !self.disk.iter().flatten().any(accepts)
     }
@@ -254,6 +274,11 @@ impl Ordered {
     /// Whether no slot is decided here and no batch accepted.
     pub fn is_untouched(&self) -> bool {
         self.decided == 0 && self.accepted.is_empty()
+    }
+
+    /// Whether an accepted batch has a message.
+    pub(super) fn has_accepted_messages(&self) -> bool {
+        self.accepted.values().any(|accepted| accepted.batch.messages().next().is_some())
     }
 
     /// The messages that wait to be ordered.
@@ -309,15 +334,19 @@ impl Ordered {
     }
 
     fn wait(&mut self, message: Message, now: Instant) {
-        if !self.has_new() && self.epoch.voters.len() > 1 {
-            // The timeout begins when there is something to order.
-            (self.heard, self.ballot_at) = (self.heard.max(now), None);
-        }
+        self.on_new_work(now);
         if self.waiting.insert(message.id, message).is_none() {
             self.transaction.on_signal(Signal::IncomingMessageArrived, now);
             if !self.handing {
                 self.hand_over_at = Some(now);
             }
+        }
+    }
+
+    /// The election timeout begins when there is something to order.
+    fn on_new_work(&mut self, now: Instant) {
+        if !self.has_new() && self.epoch.voters.len() > 1 {
+            (self.heard, self.ballot_at) = (self.heard.max(now), None);
         }
     }
 
@@ -345,7 +374,7 @@ impl Ordered {
     fn decide(&mut self, now: Instant, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
         self.transaction.on_signal(Signal::CommitReceived, now);
         self.participates_until = None;
-        if batch.messages().any(|message| message.id.origin != self.me) {
+        if batch.origins().any(|origin| origin != self.me) {
             self.own_slots = 0;
         }
         self.record(slot, batch, out);
@@ -357,7 +386,7 @@ impl Ordered {
     /// ([`advance_if_next`]).
     fn record(&mut self, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
         debug_assert_eq!(slot, self.decided + 1, "log slots must be decided in order");
-        self.decided = slot;
+        (self.decided, self.is_turn_of_writes) = (slot, batch.outcomes().is_none());
         if self.has_accepted_durably(slot, &batch) {
             self.foreseen = slot;
         }
@@ -404,6 +433,7 @@ impl Ordered {
             match then {
                 AfterOrdered::Answer(call, vote) => out.push(OrderedEffect::Answer(call, vote)),
                 AfterOrdered::Decided(slot, batch) => out.push(OrderedEffect::Decided(slot, batch)),
+                AfterOrdered::Skipped(slot) => out.push(OrderedEffect::Skipped(slot)),
                 AfterOrdered::OwnConfirm(ballot) => {
                     self.ask_for_ballot(now, ballot, out);
                     self.on_confirm(self.me, ballot, self.accepted_from(self.decided + 1), self.decided);
@@ -421,7 +451,8 @@ impl Ordered {
         let ballot = self.ballot_at.or(Some(self.heard)).filter(|_| waits && self.may_start());
         let hand_over = self.hand_over_at.filter(|_| waits && !self.waiting.is_empty());
         let untold = self.coordinator.as_ref().and_then(|coordinator| coordinator.untold).map(|(_, until)| until);
-        [busy, untold, ballot, hand_over, self.participates_until, self.forwarded.deadline()].into_iter().flatten().min()
+        let again = self.coordinator.as_ref().and_then(|coordinator| coordinator.lagging.values().min().copied());
+        [busy, untold, again, ballot, hand_over, self.participates_until, self.forwarded.deadline()].into_iter().flatten().min()
     }
 
     /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this
@@ -442,6 +473,7 @@ impl Ordered {
         if self.coordinator.as_ref().and_then(|coordinator| coordinator.untold).is_some_and(|(_, until)| until <= now) {
             self.tell_commit(out);
         }
+        self.ask_lagging_again(now, out);
         self.forwarded.gone(now).into_iter().for_each(|id| self.drop_waiting(id));
         if self.participates_until.is_some_and(|until| until <= now) {
             self.participates_until = None;
@@ -476,7 +508,7 @@ impl Ordered {
 
     /// Whether there is anything to decide that no node has proposed yet, as far as this node knows.
     fn has_new(&self) -> bool {
-        !self.waiting.is_empty() || self.wish.is_some()
+        !self.waiting.is_empty() || self.wish.is_some() || self.has_writes
     }
 
     /// Hands over the messages that were not handed over lately, as many as fit. The next call waits for the answer, or

@@ -5,6 +5,9 @@
 //! been down for [`VOTER_GRACE`], a voter proposes the next epoch. First it **seals** the current epoch: it makes sure
 //! that the current voters hold the messages from earlier epochs.
 //!
+//! A voter that has been down for that long loses its vote without a replacement too, as long as [`MIN_VOTERS`] remain.
+//! Otherwise four sleeping laptops would end the majority of three servers.
+//!
 //! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even without a
 //! replacement. The delay lets a live voter refute a false report of its removal. A voter that is shutting down may
 //! resign ([`super::replica::Replica::retire`]).
@@ -28,6 +31,8 @@ use crate::model::time::Instant;
 
 /// A voter that has been gone for this long gives its vote to a learner that has caught up.
 pub(crate) const VOTER_GRACE: Duration = Duration::from_secs(60);
+/// The voters shrink to this number by themselves. Fewer could not lose another one.
+const MIN_VOTERS: usize = 3;
 /// How often a learner asks to become a voter.
 pub(super) const SEEKING: Duration = Duration::from_millis(500);
 /// How often a node checks for a vacancy.
@@ -58,6 +63,8 @@ pub(super) struct Reconfiguration {
     gone: BTreeMap<NodeId, Instant>,
     /// A voter that is gone, and that an operator has forgotten or expelled.
     forgotten: Option<NodeId>,
+    /// Whether a voter has been gone for long, and enough others remain.
+    has_sleeper: bool,
     sealing: Option<Sealing>,
     /// The last epoch known to be sealed.
     sealed: u64,
@@ -96,6 +103,7 @@ impl Reconfiguration {
         }
         let is_vacated = |voter, since| vacated_after(voter).is_some_and(|silence| now.since(since) >= silence);
         self.forgotten = self.gone.iter().find(|(voter, since)| is_vacated(**voter, **since)).map(|(voter, _)| *voter);
+        self.has_sleeper = epoch.voters.len() > MIN_VOTERS && self.long_gone(now).next().is_some();
     }
 
     /// Voters that have been gone for [`VOTER_GRACE`].
@@ -104,16 +112,17 @@ impl Reconfiguration {
     }
 
     /// The epoch that should follow: without a forgotten voter, with one more voter, or without a voter that has been
-    /// gone for long and that a candidate can replace.
+    /// gone for long, if a candidate can replace it or enough others remain.
     pub(super) fn wanted(&self, epoch: &Epoch, now: Instant) -> Option<Epoch> {
         if let Some(forgotten) = self.forgotten.filter(|voter| epoch.voters.contains(voter)) {
             return Some(epoch.without(forgotten));
         }
-        let candidate = self.candidates.keys().next()?;
-        if epoch.voters.len() < self.count {
+        let candidate = self.candidates.keys().next();
+        if let Some(candidate) = candidate.filter(|_| epoch.voters.len() < self.count) {
             return Some(epoch.with(*candidate));
         }
-        self.long_gone(now).min_by_key(|voter| self.gone.get(voter)).map(|voter| epoch.without(voter))
+        let leaver = self.long_gone(now).min_by_key(|voter| self.gone.get(voter));
+        leaver.filter(|_| candidate.is_some() || self.has_sleeper).map(|voter| epoch.without(voter))
     }
 
     /// Whether that epoch is sealed.
@@ -155,7 +164,7 @@ impl Reconfiguration {
 
     /// Whether [`Self::wanted`] may have an epoch to propose.
     pub(super) fn is_wanted(&self) -> bool {
-        self.forgotten.is_some() || !self.candidates.is_empty()
+        self.forgotten.is_some() || self.has_sleeper || !self.candidates.is_empty()
     }
 
     /// Asserts what must hold at all times.

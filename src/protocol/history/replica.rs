@@ -10,15 +10,15 @@
 //! | `Reconfiguration` | changes the set of voters |
 //! | `Forks` | detects peers whose log has diverged |
 //!
-//! There is no log compaction or truncation: every node keeps the whole history.
+//! Every node keeps all messages. Of the slots that order writes, it keeps only the [`Tail`].
 //!
 //! Invariants:
 //!
 //! 1. Each history has a random id, and nodes that started separately can belong to different histories. A node
 //!    exchanges no messages or log entries with the nodes of another history.
 //! 2. A node that belongs to no history stores its clients' messages, and sends them after it joins one.
-//! 3. A node switches to another history only on an operator's command, or if it believes its current history to be
-//!    empty.
+//! 3. A node switches to another history only on an operator's command, after a recovery, or if it believes that its
+//!    current history holds no message.
 //! 4. After startup a node is fenced until it has caught up: it does not vote, and it stores its clients' messages
 //!    without sending them. See `fence`.
 //! 5. An action that depends on a change to the durable state waits until that change is on disk. Disk writes are
@@ -36,6 +36,7 @@ mod names;
 mod readers;
 mod routing;
 mod voters;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -58,6 +59,7 @@ use crate::history::reconfiguration::Reconfiguration;
 use crate::history::rpc::{Ask, Head, HistoryAnswer, HistoryCall, Holdings};
 use crate::history::send_queue::SendQueue;
 use crate::history::sending::Sending;
+use crate::history::tail::{Retention, Tail};
 use crate::history::transaction::Transaction;
 use crate::model::calls::PeerCall;
 use crate::model::error::StoreError;
@@ -91,6 +93,11 @@ pub trait Network {
 
     /// Whether that node has answered this one at its address, and is no mere reader of the history.
     fn has_met(&self, node: NodeId) -> bool;
+
+    /// Whether this node takes from that one what it cannot check.
+    fn trusts(&self, _node: NodeId) -> bool {
+        true
+    }
 
     /// The name under which that node takes a place. All nodes of a guest share one.
     fn account(&self, node: NodeId) -> NodeId {
@@ -191,6 +198,7 @@ enum Then {
     Join(Founding, BTreeMap<MessageId, MessageId>),
     Released,
     Forgotten,
+    CaughtUp(u64),
 }
 
 /// One node's part in the history.
@@ -226,6 +234,11 @@ pub struct Replica {
     retires: Option<u64>,
     /// Voters of the first epoch that were heard to belong to another history.
     gone_over: BTreeSet<NodeId>,
+    /// Whether this node seeks a vote, and keeps one that it has.
+    wants_vote: bool,
+    tail: Tail,
+    /// How far the records follow the log.
+    progress: writes::Progress,
 }
 
 impl Replica {
@@ -233,8 +246,12 @@ impl Replica {
     pub fn new(me: NodeId, max_voters: usize, store: &dyn HistoryStore, now: Instant) -> Result<Self, StoreError> {
         let remembered = store.remembered()?;
         let mut decided = VecDeque::new();
-        while let Some((slot, batch)) = store.slots(remembered.slot + 1 + decided.len() as u64, 1)?.pop() {
+        let mut last = remembered.slot;
+        while last < remembered.decided {
+            // The log may end with a hole.
+            let (slot, batch) = store.slots(last + 1, 1)?.pop().unwrap_or((remembered.decided, Batch::default()));
             decided.push_back((slot, batch));
+            last = slot;
         }
         let epoch = remembered.epoch.clone().or_else(|| remembered.founding.map(|founding| founding.epoch())).unwrap_or_default();
         let mut ordered = remembered.ordered.clone();
@@ -254,6 +271,9 @@ impl Replica {
             me,
             founding: remembered.founding,
             left: remembered.left.clone(),
+            wants_vote: true,
+            tail: Tail::load(store, now)?,
+            progress: writes::Progress::new(&remembered),
             joining: false,
             names: MessageNames::new(me, last),
             owned: remembered.owner.as_ref().is_some_and(|owner| owner.node == me),
@@ -283,6 +303,13 @@ impl Replica {
         Ok(replica)
     }
 
+    /// The same, with other settings than the default: whether the node wants a vote, and how much it keeps.
+    #[must_use]
+    pub fn with(mut self, wants_vote: bool, retention: Retention) -> Self {
+        (self.wants_vote, self.tail.retention, self.ordered.window) = (wants_vote, retention, retention.slots);
+        self
+    }
+
     /// The history that this node belongs to.
     pub fn founding(&self) -> Option<Founding> {
         self.founding
@@ -303,7 +330,24 @@ impl Replica {
     pub fn head(&self) -> Option<Head> {
         let founding = self.founding.filter(|_| !self.joining)?;
         let knows = founding.founder == self.me || self.is_synchronised();
-        Some(Head { founding, young: knows && self.is_untouched() })
+        let epoch = self.ordered.epoch();
+        let lone = epoch.number == 1 && epoch.voters.len() == 1;
+        // A restored node that has founded a history of its own may meet the one that it left, and cannot yield to it.
+        let may_yield = founding.founder != self.me || founding.descent.is_some() || self.left.is_empty();
+        let (young, mute) = (may_yield && self.is_untouched(), may_yield && lone && self.is_mute());
+        Some(Head {
+            founding,
+            young: knows && young,
+            lone,
+            mute: knows && mute,
+            unsure: !knows && (young || mute),
+            active: self.is_active(),
+        })
+    }
+
+    /// Whether no message was accepted, decided or delivered here.
+    fn is_mute(&self) -> bool {
+        self.delivery.index() == 0 && self.delivery.undelivered().next().is_none() && !self.ordered.has_accepted_messages()
     }
 
     /// Whether nothing was decided or delivered here.
@@ -316,7 +360,7 @@ impl Replica {
     pub fn fingerprint(&self) -> Option<u64> {
         let founding = self.founding.filter(|_| !self.joining)?;
         let mut hasher = blake3::Hasher::new();
-        hasher.update(founding.id.as_bytes()).update(&self.forks.last.hash.0);
+        hasher.update(founding.id.as_bytes()).update(&self.forks.last.hash.0).update(&self.forks.last.slot.to_be_bytes());
         for (origin, last) in self.causal.delivered() {
             hasher.update(origin.0.as_bytes()).update(&last.to_be_bytes());
         }
@@ -455,13 +499,15 @@ impl Replica {
                 self.reconfiguration.on_holdings(&epoch, self.me, holdings);
             }
             Some(Then::Join(founding, renamed)) => {
-                *self = Self::new(self.me, self.reconfiguration.count(), world.store, world.now.instant)?;
+                let joined = Self::new(self.me, self.reconfiguration.count(), world.store, world.now.instant)?;
+                *self = joined.with(self.wants_vote, self.tail.retention);
                 self.names.leave_none_out();
                 let accepted: Vec<MessageId> = renamed.values().copied().collect();
                 out.push(Effect::Renamed(renamed));
                 out.extend(accepted.into_iter().map(Effect::Accepted));
                 out.push(Effect::Joined(founding));
             }
+            Some(Then::CaughtUp(slot)) => self.on_complete(world, slot, out),
             Some(Then::Forgotten) | None => {}
         }
         Ok(())

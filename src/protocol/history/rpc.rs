@@ -7,6 +7,7 @@ mod parts;
 use std::collections::BTreeMap;
 
 pub use parts::Part;
+pub(crate) use parts::validate_accepted;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -130,6 +131,13 @@ pub enum Piece {
     Message(Message),
     /// A decided slot.
     Slot(u64, Batch),
+    /// Decided slots of outcomes that the sender no longer has.
+    Hole {
+        /// The first of them.
+        first: u64,
+        /// The last of them.
+        last: u64,
+    },
 }
 
 /// What a voter has on its disk.
@@ -153,6 +161,8 @@ pub enum HistoryAnswer {
     Told(Tell),
     /// A voter's answer to a coordinator's step.
     Vote(Vote),
+    /// The same, from a voter whose disk is at its reserve.
+    VoteAtReserve(Vote),
     /// The call was received. Names the coordinator that the answering node follows, if any.
     Taken(Option<NodeId>),
     /// How far the answering node is, where it is ahead of the asking one.
@@ -175,9 +185,34 @@ pub enum HistoryAnswer {
 pub struct Head {
     /// The history.
     pub founding: Founding,
-    /// Whether nothing is decided or delivered in it, as far as the sender knows. Such a history yields to any other;
-    /// of two such histories, the one with the smaller id stays.
+    /// Whether nothing is decided or delivered in it, as far as the sender knows.
     pub young: bool,
+    /// Whether no node but its founder has ever voted in it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lone: bool,
+    /// Whether the sender knows that it holds no message of a user.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mute: bool,
+    /// Whether the history may be young or mute, but the sender has not asked a majority yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unsure: bool,
+    /// Whether the sender sees a majority of its voters, so that the history can go on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub active: bool,
+}
+
+impl Head {
+    /// Whether the nodes of this history leave it for that one without an operator's command. They do if they lose
+    /// nothing by it: the records travel by reconciliation. Of two histories, the same one yields on both sides.
+    pub fn yields_to(&self, other: &Self) -> bool {
+        let weight = |head: &Self| if head.young { 0 } else { 2 - u8::from(head.lone && head.mute) };
+        weight(self) < 2 && (weight(self), other.founding.id) < (weight(other), self.founding.id)
+    }
+
+    /// Whether this history goes on ordering writes, if neither of the two yields.
+    pub fn outranks(&self, other: &Self) -> bool {
+        self.active && (false, self.lone, self.founding.id) < (!other.active, other.lone, other.founding.id)
+    }
 }
 
 impl Ask {

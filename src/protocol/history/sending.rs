@@ -85,6 +85,11 @@ impl PageBuilder<'_> {
                 return Ok(false);
             }
             let Some((slot, batch)) = self.store.slots(self.slot + 1, 1)?.into_iter().next() else { break };
+            if slot > self.slot + 1 {
+                self.pieces.push(Piece::Hole { first: self.slot + 1, last: slot - 1 });
+                self.slot = slot - 1;
+                continue;
+            }
             self.bytes += batch.length();
             self.pieces.push(Piece::Slot(slot, batch));
             self.slot = slot;
@@ -147,7 +152,7 @@ pub(super) fn page(request: &UpdateMe, store: &dyn HistoryStore) -> Result<Updat
             return Ok(Update { pieces: page.pieces, next: Some(index) });
         }
     }
-    // Slots after the last message: they only change the epoch, or are not delivered here yet.
+    // Slots after the last message: they change the epoch, hold outcomes, or are not delivered here yet.
     let all = page.add_slots(u64::MAX)?;
     Ok(Update { pieces: page.pieces, next: (!all).then_some(index) })
 }
@@ -174,5 +179,45 @@ mod tests {
         let request = UpdateMe { slot: 0, origins: BTreeMap::from([(node(1), 0)]), from: 0 };
         let page = page(&request, &store).expect("it can be read");
         assert!(matches!(&page.pieces[..], [Piece::Slot(1, _), Piece::Message(last)] if *last == said), "{page:?}");
+    }
+
+    /// A log whose slot 3 holds an epoch, and whose other slots hold outcomes. Those up to `cut` are deleted.
+    fn log(slots: u64, cut: u64) -> MemoryHistory {
+        let (mut store, epoch) = (MemoryHistory::default(), Epoch::founding([node(1)]));
+        for slot in 1..=slots {
+            let entry = if slot == 3 { Entry::Epoch(epoch.clone()) } else { Entry::Outcomes(Default::default()) };
+            store.apply(HistoryChange::Decide(slot, Batch::of(vec![entry]), epoch.clone()));
+        }
+        store.apply(HistoryChange::Cut(cut));
+        store
+    }
+
+    /// The page after that slot: each slot by its number, and each hole by its ends.
+    fn outline(store: &MemoryHistory, slot: u64) -> (Vec<String>, bool) {
+        let Update { pieces, next } = page(&UpdateMe { slot, origins: BTreeMap::new(), from: 0 }, store).expect("it can be read");
+        let name = |piece: &Piece| match piece {
+            Piece::Slot(slot, _) => slot.to_string(),
+            Piece::Hole { first, last } => format!("{first}-{last}"),
+            Piece::Message(message) => message.id.to_string(),
+        };
+        (pieces.iter().map(name).collect(), next.is_some())
+    }
+
+    #[test]
+    fn a_page_names_the_deleted_slots_that_the_asking_node_lacks() {
+        let store = log(7, 6);
+        assert_eq!(outline(&store, 0).0, ["1-2", "3", "4-6", "7"]);
+        assert_eq!(outline(&store, 5).0, ["6-6", "7"]);
+        assert_eq!(outline(&store, 6).0, ["7"]);
+    }
+
+    #[test]
+    fn a_hole_counts_against_the_size_of_a_page_and_the_next_page_continues_behind_it() {
+        let last = MAX_PIECES as u64 + 10;
+        let store = log(last, 6);
+        let (first, has_more) = outline(&store, 0);
+        assert_eq!((first.len(), has_more), (MAX_PIECES, true));
+        let reached: u64 = first[MAX_PIECES - 1].parse().expect("a slot");
+        assert_eq!(outline(&store, reached), ((reached + 1..=last).map(|slot| slot.to_string()).collect(), false));
     }
 }

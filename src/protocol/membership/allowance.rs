@@ -39,6 +39,11 @@ pub(crate) fn of_reading(bytes: u64) -> Duration {
     Duration::from_micros(bytes >> 8).min(PAUSE_THRESHOLD)
 }
 
+/// The price of a request that adds so many bytes to the log of writes, whose tail all owners share.
+pub(crate) fn of_logging(bytes: usize) -> Duration {
+    Duration::from_micros(bytes as u64)
+}
+
 /// When each guest will have no debt any more. Only the founder can add to the guests.
 #[derive(Debug, Default)]
 pub(crate) struct Allowances(BTreeMap<OwnerId, Instant>);

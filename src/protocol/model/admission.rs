@@ -25,6 +25,7 @@
 mod credentials;
 mod invitation;
 mod proof;
+mod seal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +34,7 @@ use serde::{Deserialize, Serialize};
 pub use self::credentials::{Credentials, Enrolment, NodeCredentials, OwnerKey};
 pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
 pub use self::proof::{Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
+pub use self::seal::Seal;
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::member::Member;
 use crate::model::owner::{Guest, OwnerId};

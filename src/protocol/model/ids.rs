@@ -3,6 +3,8 @@
 //! Every id has one canonical text form, so that two nodes never store the same thing under different names: GUIDs are
 //! lowercase with hyphens, and hashes are lowercase hexadecimal.
 
+mod timeline;
+
 use std::fmt;
 use std::str::FromStr;
 

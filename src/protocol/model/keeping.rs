@@ -5,7 +5,7 @@
 //!
 //! 1. The store may evict a cached copy at any time, unless a write in progress has pinned it. The store removes a kept
 //!    copy only when nothing references the payload any more.
-//! 2. An uploaded payload is kept. A cached copy becomes kept when a new version or a proposed conditional write
+//! 2. An uploaded payload is kept. A cached copy becomes kept when a new version or the pin of an undecided write
 //!    references it, in the same commit that stores the reference.
 //! 3. Only [`KeepingChange::HandOff`] turns a kept copy into cache.
 
@@ -40,7 +40,7 @@ impl Names {
 pub enum KeepingChange {
     /// The copy is kept, if it is still here.
     Keep,
-    /// The copy becomes cache, unless a write pins it, an undecided conditional write names it, or its names are no
+    /// The copy becomes cache, unless a write pins it, an undecided write names it, or its names are no
     /// longer these.
     HandOff(Names),
     /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of the versions that

@@ -158,6 +158,11 @@ impl Member {
         self.charter().is_none_or(|charter| charter.guest.votes)
     }
 
+    /// Whether it belongs to a guest that may vote, and so may become the coordinator.
+    pub fn is_voting_guest(&self) -> bool {
+        self.charter().is_some_and(|charter| charter.guest.votes)
+    }
+
     /// What shows that it is out of its closed network.
     pub fn expulsion(&self) -> Option<Expulsion> {
         self.proof.as_ref()?.expulsion

@@ -28,6 +28,8 @@ pub const HEADERS: [&str; 5] = ["cache-control", "content-disposition", "content
 pub const USER_HEADERS: &str = "x-amz-meta-";
 /// In [`Object::system_metadata`]: the entity tag that S3 clients get, without its quotation marks.
 pub const TAG: &str = "etag";
+/// In [`Object::system_metadata`]: the id of the multipart upload that made the object.
+pub const UPLOAD: &str = "upload";
 /// The bit of a GUID's ninth byte that marks an object.
 const MARK: u8 = 0b10_0000;
 

@@ -8,9 +8,10 @@
 //! 1. No version in a record supersedes another one in it, according to their vector clocks.
 //! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order versions arrive.
 //! 3. Merging never invents a version, and never loses one that is not superseded.
-//! 4. Among concurrent versions, a conditional write wins over an unconditional write. So a client that had not seen a
-//!    successful compare-and-swap cannot undo it. Otherwise the last writer wins: the winner has the greatest hybrid
-//!    logical clock timestamp, and the id of the writing node breaks ties.
+//! 4. Among concurrent versions, an ordered write wins over a plain one, and a later timeline over an earlier one. So
+//!    a client that had not seen a successful compare-and-swap cannot undo it, and neither can a node from before a
+//!    recovery. Otherwise the last writer wins: the winner has the greatest hybrid logical clock timestamp, and the id
+//!    of the writing node breaks ties.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -140,22 +141,33 @@ impl Record {
 }
 
 /// The order of versions: the winner is the greatest.
-fn rank(version: &Version) -> (bool, VersionId, &Content, &VectorClock) {
-    (version.origin.is_history() && !is_planted(Bug::HistoryOutranked), version.id(), &version.content, &version.clock)
+fn rank(version: &Version) -> (Option<u16>, VersionId, &Content, &VectorClock) {
+    let timeline = version.origin.timeline().filter(|_| !is_planted(Bug::HistoryOutranked));
+    (timeline.map(|timeline| if is_planted(Bug::TimelineUnranked) { 0 } else { timeline }), version.id(), &version.content, &version.clock)
 }
 
 /// About how many bytes of JSON a record takes; never too few.
 pub fn record_size(record: &Record) -> usize {
-    // These five take two bytes each; other control characters are refused.
-    let text = |text: &String| text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r')).count();
+    64 + record.versions().iter().map(version_size).sum::<usize>()
+}
+
+/// The same for one version.
+pub(crate) fn version_size(version: &Version) -> usize {
+    let more: usize = version.more.iter().map(|(name, value)| text_size(name) + text_size(value) + 8).sum();
     let clock_entry = 60;
-    record.versions().iter().fold(64, |total, version| {
-        let texts = version.content.payload().map_or(0, |payload| text(&payload.media_type) + payload.file_name.as_ref().map_or(0, text));
-        let more: usize = version.more.iter().map(|(name, value)| text(name) + text(value) + 8).sum();
-        let object = version.content.payload().and_then(|payload| payload.object.as_deref());
-        let object = object.map_or(0, |object| 64 + object.texts().map(|part| text(part) + 3).sum::<usize>());
-        total + 340 + texts + object + more + clock_entry * version.clock.iter().len()
-    })
+    content_size(&version.content) + more + clock_entry * version.clock.iter().len()
+}
+
+/// The same for a version without its clock and its further fields.
+pub(crate) fn content_size(content: &Content) -> usize {
+    let texts = content.payload().map_or(0, |payload| text_size(&payload.media_type) + payload.file_name.as_deref().map_or(0, text_size));
+    let object = content.payload().and_then(|payload| payload.object.as_deref());
+    340 + texts + object.map_or(0, |object| 64 + object.texts().map(|part| text_size(part) + 3).sum::<usize>())
+}
+
+fn text_size(text: &str) -> usize {
+    // These five take two bytes each; other control characters are refused.
+    text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r')).count()
 }
 
 #[cfg(test)]

@@ -69,6 +69,21 @@ impl Content {
             Self::Tombstone => None,
         }
     }
+
+    /// Checks the size and the texts of a payload that another node describes.
+    pub fn validate(&self) -> Result<(), Malformed> {
+        let Some(payload) = self.payload() else { return Ok(()) };
+        let texts = || std::iter::once(&payload.media_type).chain(&payload.file_name);
+        if payload.size > MAX_SIZE {
+            Err(Malformed::TooLarge)
+        } else if texts().any(|text| text.len() > MAX_TEXT) {
+            Err(Malformed::TextTooLong)
+        } else if texts().any(|text| text.chars().any(char::is_control)) {
+            Err(Malformed::ControlCharacter)
+        } else {
+            Ok(())
+        }
+    }
 }
 
 impl From<Option<Payload>> for Content {
@@ -99,12 +114,19 @@ pub struct Payload {
     pub is_public: bool,
 }
 
+impl Payload {
+    /// Whether it holds the settings of a bucket, which have no bytes.
+    pub fn is_settings(&self) -> bool {
+        self.size == 0 && self.object.as_ref().is_some_and(|object| object.key.is_empty())
+    }
+}
+
 /// One write of one blob.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version {
     /// When it was written, on the hybrid clock of its origin.
     pub stamp: Stamp,
-    /// The node that wrote it, or the history if it was a conditional write.
+    /// The node that wrote it, or the history if it was an ordered write.
     pub origin: NodeId,
     /// The bytes, or a tombstone.
     pub content: Content,
@@ -199,18 +221,10 @@ impl Version {
         if more().map(String::len).sum::<usize>() > MAX_MORE {
             return Err(Malformed::TextTooLong);
         }
-        let payload = self.content.payload();
-        if payload.is_some_and(|payload| payload.size > MAX_SIZE) {
-            return Err(Malformed::TooLarge);
-        }
-        let texts = || payload.into_iter().flat_map(|payload| std::iter::once(&payload.media_type).chain(&payload.file_name));
-        if texts().any(|text| text.len() > MAX_TEXT) {
-            return Err(Malformed::TextTooLong);
-        }
-        if texts().chain(more()).any(|text| text.chars().any(char::is_control)) {
+        if more().any(|text| text.chars().any(char::is_control)) {
             return Err(Malformed::ControlCharacter);
         }
-        Ok(())
+        self.content.validate()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Dispatches the commands of clients, and performs plain (unconditional) writes.
+//! Dispatches the commands of clients, and performs plain writes, which the log does not order.
 //!
 //! A client receives the reply to a write only after the new version is durable on this node.
 
@@ -9,17 +9,19 @@ use crate::model::condition::Change;
 use crate::model::error::StoreError;
 use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;
-use crate::model::record::{MAX_BYTES, Record, record_size};
+use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
+use crate::model::version::Version;
 use crate::node::{After, Copying, Node};
 use crate::store::Store;
-use crate::sync::write::new_version;
+use crate::sync::write::{new_content, new_version};
 
 impl<S: Store> Node<S> {
     pub(super) fn on_command(&mut self, now: Now, call: ClientCall, command: Command, out: &mut Outbox) -> Result<(), StoreError> {
         match command {
             Command::Write(mut write) => {
                 if let Change::Put(payload) = &write.change
+                    && !payload.is_settings()
                     && let Some(why) = self.lack_of_place(payload.size)
                 {
                     out.push(Output::Reply(call, Reply::Write(Err(WriteError::NoPlace(why)))));
@@ -31,6 +33,8 @@ impl<S: Store> Node<S> {
                     self.refuse_write(call, key, error, out);
                 }
             }
+            Command::Barrier(barrier) => self.on_barrier(now, call, barrier, out),
+            Command::Recover => self.on_recover(now, call, out),
             Command::MakeVisible(blob) => self.on_make_visible(now, call, blob, out),
             Command::Replicate(blob, version) => {
                 let is_stopping = self.concluding || self.leaving;
@@ -64,32 +68,53 @@ impl<S: Store> Node<S> {
             return Ok(Err(WriteError::OtherOwner));
         }
         // No other node can write a new GUID, so this one can judge its condition alone.
-        if write.condition.is_some() && write.blob.is_some() {
-            let is_stopping = self.concluding || self.leaving;
-            return self.with_cas(now, out, |cas, cx| cas.on_write(cx, call, blob, write, is_stopping));
+        if write.blob.is_some()
+            && let Some(bucket) = self.ordering_of(blob, &write)?
+        {
+            return self.with_writes(now, out, |writes, cx| writes.on_write(cx, call, (blob, bucket), write));
         }
         let key = self.records.key(blob);
         let before = self.records.record(key)?;
-        let me = self.id();
-        let mut version = match new_version(&self.records, &mut self.clock, now, key, &write, &before, me)? {
+        let version = match self.plain_version(now, key, &write, &before)? {
             Ok(version) => version,
             Err(error) => return Ok(Err(error)),
         };
-        if let Some(credentials) = &self.credentials {
-            credentials.sign_version(blob, &mut version);
-        }
-        let replaced = before.winner().is_some_and(|winner| winner.content.payload().is_some());
-        let written = Written { blob, version: version.id(), payload: version.content.payload().cloned(), replaced, copies: 1 };
+        let (payload, replaced) = (version.content.payload().cloned(), before.winning_hash().is_some());
+        let written = Written { blob, version: version.id(), payload, replaced, is_repeat: false, copies: 1 };
         let mut record = before.clone();
         let changed = record.insert(version);
         debug_assert!(changed && record.versions().len() == 1, "a write must supersede every version in the record");
-        if record_size(&record) > MAX_BYTES {
-            return Ok(Err(WriteError::HistoryTooLong));
-        }
         self.counters.writes += 1;
         let write_after = Some((call, written, key, Copying { wanted: write.copies, timeout: write.timeout }));
         self.persist_records(vec![(key, before, record)], true, After { write: write_after, ..After::default() }, out);
         Ok(Ok(()))
+    }
+
+    /// Judges a write by this node's record alone, and makes its version. The inner error is for the client.
+    fn plain_version(
+        &mut self,
+        now: Now,
+        key: RecordKey,
+        write: &Write,
+        before: &Record,
+    ) -> Result<Result<Version, WriteError>, StoreError> {
+        if let Some((owner, bucket)) = key.blob.owner().zip(write.condition.empty_bucket())
+            && self.records.store().has_objects(owner, bucket)?
+        {
+            return Ok(Err(WriteError::BucketNotEmpty));
+        }
+        let me = self.id();
+        Ok(new_content(&self.records, key, &write.change, before)?.and_then(|content| {
+            write.condition.judge(key.blob, before, &content)?;
+            let mut version = new_version(&mut self.clock, now, content, before, me)?;
+            if let Change::Restore(source) = write.change {
+                // The fields of later releases belong to the content.
+                version.more = before.version(source).map(|source| source.more.clone()).unwrap_or_default();
+                version.compare_seconds(before.versions());
+            }
+            self.credentials.iter().for_each(|credentials| credentials.sign_version(key.blob, &mut version));
+            Ok(version)
+        }))
     }
 
     /// Refuses a write. The refusal reveals the state of the record. If that state includes a change of this node's own
@@ -130,7 +155,7 @@ impl<S: Store> Node<S> {
         self.end_copy_waits(Instant(u64::MAX), out);
         self.placement.fail_second_copies(out);
         self.conclude_sayings(out);
-        self.cas.stop(out);
+        self.writes.conclude(now.instant);
         self.retire(now, call, out);
     }
 

@@ -26,7 +26,7 @@ use crate::wire::{Answer, Request};
 
 /// If a node hears from no other node for this long, it asks for what it missed when it hears from one again.
 const SILENCE: Duration = Duration::from_secs(12);
-/// A node that is about to stop spends at most this long on giving up its vote.
+/// A node that is about to stop spends at most this long on giving up its vote, and on finishing its writes.
 const RETIREMENT: Duration = Duration::from_secs(3);
 /// How long a node that is to found a history waits to meet nodes that can vote with it.
 const FOUNDING_DELAY: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ struct WaitingClient {
 pub(super) struct HistoryClients {
     /// Set if this node is to found a history: until when it waits for other voters.
     founds: Option<Instant>,
-    changes: Vec<HistoryChange>,
+    pub(super) changes: Vec<HistoryChange>,
     /// How many of the replica's persists are in `changes`.
     persists: usize,
     /// Something waits until the disk has these changes.
@@ -132,7 +132,12 @@ impl<S: Store> Node<S> {
         &self.history
     }
 
-    fn with_history<T>(&mut self, now: Now, out: &mut Outbox, act: impl FnOnce(&mut Replica, &mut World<'_>, &mut Vec<Effect>) -> T) -> T {
+    pub(super) fn with_history<T>(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+        act: impl FnOnce(&mut Replica, &mut World<'_>, &mut Vec<Effect>) -> T,
+    ) -> T {
         let mut effects = Vec::new();
         let store = self.records.store().history();
         let mut world = World { now, rng: &mut self.rng, network: &self.membership, store };
@@ -154,7 +159,12 @@ impl<S: Store> Node<S> {
                     None => self.unanswered.push((node, asked)),
                 }
             }
-            Effect::Answer(call, answer) => {
+            Effect::Answer(call, mut answer) => {
+                if let HistoryAnswer::Vote(vote) = &answer
+                    && !self.records.has_room_on_disk(0)
+                {
+                    answer = HistoryAnswer::VoteAtReserve(vote.clone());
+                }
                 let ended = self.renounced.as_ref().map(|_| Refusal::Stopped { cluster: self.cluster.clone() });
                 let answer = ended.map_or_else(|| Ok(self.envelope(Answer::History(Box::new(answer)))), Err);
                 out.push(Output::Answer(call, answer));
@@ -164,10 +174,7 @@ impl<S: Store> Node<S> {
                 self.history_clients.waiting =
                     waiting.into_iter().map(|(id, client)| (names.get(&id).map_or(id, |id| *id), client)).collect();
             }
-            Effect::Accepted(id) => {
-                self.cas.on_saved(id, now.instant, out);
-                self.on_accepted(id, out);
-            }
+            Effect::Accepted(id) => self.on_accepted(id, out),
             // A core that gives up its key no longer writes decisions, so it does not report them either.
             Effect::Ordered(..) if self.renounced.is_some() => {}
             Effect::Ordered(id, order) => {
@@ -183,9 +190,10 @@ impl<S: Store> Node<S> {
             }
             Effect::Joined(founding) => {
                 // Answers to calls about the old history say nothing about the new one.
-                self.calls.retain(|_, purpose| !matches!(purpose, Purpose::History(..)));
+                self.calls.retain(|_, purpose| !matches!(purpose, Purpose::History(..) | Purpose::Write(..)));
                 self.unanswered.clear();
-                self.cas.abandon(out);
+                self.writes.on_joined(now.instant);
+                self.on_history_replaced(out);
                 out.push(Output::Event(Event::HistoryJoined(founding)));
                 self.history_clients.apart.remove(&founding.id);
                 let adopting = self.history_clients.adopting.take();
@@ -272,12 +280,6 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// The replica has received a conditional write, for which a client waits.
-    pub(super) fn on_appended(&mut self, now: Now, effects: Vec<Effect>, out: &mut Outbox) {
-        self.history_clients.urgent = true;
-        effects.into_iter().for_each(|effect| self.perform_effect(now, effect, out));
-    }
-
     pub(super) fn on_adopt(&mut self, now: Now, call: ClientCall, id: uuid::Uuid, out: &mut Outbox) {
         let error = if self.history.founding().is_some_and(|founding| founding.id == id) {
             AdoptError::Current
@@ -307,9 +309,10 @@ impl<S: Store> Node<S> {
             return Ok(());
         } else {
             Some(said)
+                .filter(|said| self.membership.trusts(from) || said.ask.each(&mut |part| self.check_outcome(now, from, part, out)).is_ok())
         };
         // A node without room on its disk takes part in nothing that writes, but still answers reads.
-        let Some(said) = said.filter(|said| said.ask.only_reads() || self.records.has_room_on_disk(0)) else {
+        let Some(said) = said.filter(|said| said.ask.only_reads() || self.has_room_for_log()) else {
             out.push(Output::Answer(call, Ok(self.envelope(Answer::History(Box::new(HistoryAnswer::Busy))))));
             return Ok(());
         };
@@ -323,9 +326,19 @@ impl<S: Store> Node<S> {
             return;
         } else {
             Some(answer)
+                .filter(|answer| self.membership.trusts(from) || answer.each(&mut |part| self.check_outcome(now, from, part, out)).is_ok())
         };
-        let answer = answer.filter(|_| self.records.has_room_on_disk(0));
+        let answer = answer.filter(|_| self.has_room_for_log());
+        if let Some(HistoryAnswer::VoteAtReserve(_)) = answer {
+            self.writes.on_vote(from, true);
+        } else if let Some(HistoryAnswer::Vote(_)) = answer {
+            self.writes.on_vote(from, false);
+        }
         self.with_history(now, out, |replica, world, out| replica.on_answer(world, from, asked, answer, out));
+    }
+
+    fn has_room_for_log(&self) -> bool {
+        self.records.store().has_room_for_log() || is_planted(Bug::FullSkips)
     }
 
     /// An exchange compared the histories. `theirs` is the other node's, if it differs from this node's.
@@ -367,8 +380,9 @@ impl<S: Store> Node<S> {
 
     /// Does what has become due for the history.
     pub(super) fn keep_history(&mut self, now: Now, out: &mut Outbox) {
+        let is_empty = self.records.summary().root().count == 0;
         if let Some(until) = self.history_clients.founds
-            && self.with_history(now, out, |replica, world, out| replica.found(world, until, out))
+            && self.with_history(now, out, |replica, world, out| replica.found(world, until, is_empty, out))
         {
             self.history_clients.founds = None;
         }
@@ -383,7 +397,9 @@ impl<S: Store> Node<S> {
             self.history_clients.ends.remove(&(at, id));
             self.tell_client(id, Standing::Pending, out);
         }
-        let is_over = |(_, until): &mut (ClientCall, Instant)| *until <= now.instant || !self.history.is_retiring();
+        // Other nodes must still reach this one while its ordered writes are under way.
+        let is_busy = self.history.is_retiring() || self.writes.has_writers();
+        let is_over = |(_, until): &mut (ClientCall, Instant)| *until <= now.instant || !is_busy;
         out.extend(self.history_clients.retiring.take_if(is_over).map(|(call, _)| Output::Reply(call, Reply::Concluded)));
     }
 
@@ -394,15 +410,15 @@ impl<S: Store> Node<S> {
             // This core gives up its key, so its last changes are dropped and never reported. The next core begins with
             // what the disk has.
             self.history_clients.changes.clear();
-        } else if persists > 0 {
+        } else if persists > 0 || self.writes.has_pin_changes() {
             let history = std::mem::take(&mut self.history_clients.changes);
             let may_wait = !urgent && history.iter().all(HistoryChange::may_wait);
             let persist_id = PersistId(self.ids.next());
             let mut persist = Persist { id: persist_id, history, may_wait, ..Persist::default() };
-            self.with_cas(now, out, |cas, cx| cas.decide_delivered(cx, &mut persist))?;
+            self.apply_outcomes(now, &mut persist, out)?;
             self.after.insert(persist_id, After { keys: persist.records.iter().map(|change| change.key).collect(), ..After::default() });
             out.push(Output::Persist(persist));
-            self.history_clients.under_way.push_back((persist_id, persists));
+            self.history_clients.under_way.extend((persists > 0).then_some((persist_id, persists)));
         }
         self.history_clients.tell(out);
         Ok(())
@@ -421,6 +437,13 @@ impl<S: Store> Node<S> {
             number: history.number(),
             pending: history.pending().count(),
             synchronised: history.is_synchronised(),
+            lacks_records: history.lacks().is_some(),
+            has_no_source: self.has_no_source(),
+            is_superseded: history.is_superseded(),
+            has_room: !history.is_full(),
+            period: history.tail().period(),
+            tail_bytes: history.tail().bytes() as u64,
+            pins: self.writes.pin_count(),
             transaction: history.transaction().clone(),
             since: now.wall_at(history.transaction().since),
         }

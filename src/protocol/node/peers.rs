@@ -10,6 +10,7 @@ use crate::model::calls::{OwnCall, PeerCall};
 use crate::model::error::StoreError;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
+use crate::model::owner::OwnerId;
 use crate::model::time::Now;
 use crate::node::{Node, Purpose};
 use crate::placement::Placement;
@@ -63,7 +64,12 @@ impl<S: Store> Node<S> {
                 Ok(cells) => Answer::Cells(cells),
                 Err(refusal) => return Ok(Some(Err(refusal))),
             },
-            Request::Partitions(_) => Answer::Partitions(PartitionsAnswer { roots: self.records.summary().partitions().to_vec() }),
+            Request::Partitions(_) => Answer::Partitions(self.partitions()),
+            Request::Pin(asked) => return Ok(self.on_pin(now, from, call, asked, out)?.map(Err)),
+            Request::Submit(submission) => Answer::Submitted(self.on_submission(now, from, submission, out)),
+            Request::Barrier(asked) => Answer::Barrier(self.on_last_vote(asked)),
+            Request::Freeze(_) if self.membership.owner_of(from) != Some(OwnerId::FOUNDER) => return Ok(Some(Err(BUSY))),
+            Request::Freeze(freeze) => Answer::Frozen(Box::new(self.on_freeze(now, freeze, out)?)),
             Request::Sketches(sketches) => Answer::Sketches(sketches_of(&sketches, &self.records)?),
             Request::Items(items) => Answer::Items(items_of(&items, &self.records)?),
             Request::Records(records) => Answer::Records(self.on_records(now, from, records, out)?),
@@ -90,11 +96,22 @@ impl<S: Store> Node<S> {
         Ok(Some(Ok(self.envelope(answer))))
     }
 
-    /// If this node belongs to no history and the peer to one, asks it for that.
+    fn partitions(&self) -> PartitionsAnswer {
+        let founding = self.history.founding().filter(|_| self.history.is_complete());
+        let applied = founding.map(|founding| (founding.id, self.history.applied()));
+        PartitionsAnswer { roots: self.records.summary().partitions().to_vec(), applied }
+    }
+
+    /// If this node belongs to no history and the peer to one, asks it for that. So does a node that waits for the
+    /// history of a recovery.
     fn ask_for_history(&mut self, now: Now, peer: NodeId, request: &Request, out: &mut Outbox) {
         let has_one = matches!(request, Request::History(_) | Request::Exchange(Digest { history: Some(_), .. }));
         let is_asked = || self.calls.values().any(|purpose| matches!(purpose, Purpose::Exchange(asked) if *asked == peer));
-        if has_one && self.history.founding().is_none() && !self.history.is_joining() && !is_asked() {
+        let is_another = matches!(request, Request::History(call) if self.history.founding().is_some_and(|ours| ours.id != call.history));
+        if (has_one && self.history.founding().is_none() || is_another && self.history.abstains())
+            && !self.history.is_joining()
+            && !is_asked()
+        {
             self.begin_exchange(now, peer, out);
         }
     }
@@ -123,6 +140,10 @@ impl<S: Store> Node<S> {
             | Request::Holds(_)
             | Request::Grants(_)
             | Request::Probe(_)
+            | Request::Pin(_)
+            | Request::Submit(_)
+            | Request::Barrier(_)
+            | Request::Freeze(_)
             | Request::History(_) => Ok(()),
         }
     }
@@ -233,7 +254,14 @@ impl<S: Store> Node<S> {
     }
 
     fn on_answer(&mut self, now: Now, purpose: Purpose, envelope: Envelope<Answer>, out: &mut Outbox) -> Result<(), StoreError> {
+        if let Purpose::CatchUp(_, number) = purpose {
+            return self.on_catch_up_answer(now, number, envelope, out);
+        }
         match (purpose, envelope.body) {
+            (Purpose::Write(peer, asked), answer) => {
+                self.with_writes(now, out, |writes, cx| writes.on_answer(cx, peer, asked, Some(answer)))
+            }
+            (Purpose::Freeze(peer), Answer::Frozen(frozen)) => self.on_frozen(peer, Some(*frozen)),
             (Purpose::Exchange(peer), Answer::Exchange(theirs)) => self.on_compared(now, peer, theirs, out),
             (Purpose::Reconcile(peer, step), answer) => self.on_step(now, peer, &step, answer, out)?,
             (Purpose::Snapshot(peer, asked), answer) => self.on_snapshot(now, peer, asked, answer, out)?,
@@ -291,6 +319,9 @@ impl<S: Store> Node<S> {
             Purpose::Reconcile(_, step) => self.on_step_failed(&step, &error),
             Purpose::Snapshot(peer, asked) => self.on_no_snapshot(now, peer, asked, &error),
             Purpose::History(peer, asked) => self.unanswered.push((peer, asked)),
+            Purpose::Write(peer, asked) => self.with_writes(now, out, |writes, cx| writes.on_answer(cx, peer, asked, None)),
+            Purpose::CatchUp(_, number) => self.on_catch_up_failed(now, number, &error),
+            Purpose::Freeze(peer) => self.on_frozen(peer, None),
             Purpose::Rumors(peer) => self.rumor_queues.on_ended(peer, false),
             Purpose::Show(peer) => self.visibility.on_ended(peer, false, out),
             Purpose::Placement(peer, asked) => self.with_placement(now, out, |placement, cx| placement.on_answer(cx, peer, asked, None)),
@@ -337,6 +368,9 @@ impl<S: Store> Node<S> {
             Purpose::Reconcile(..)
             | Purpose::Snapshot(..)
             | Purpose::History(..)
+            | Purpose::Write(..)
+            | Purpose::CatchUp(..)
+            | Purpose::Freeze(_)
             | Purpose::Acks(_)
             | Purpose::Holds(..)
             | Purpose::Show(_)
@@ -361,6 +395,9 @@ impl Purpose {
             | Self::Probe(peer)
             | Self::Ask(peer, _)
             | Self::History(peer, _)
+            | Self::Write(peer, _)
+            | Self::CatchUp(peer, _)
+            | Self::Freeze(peer)
             | Self::Vouch(peer, _)
             | Self::Warning(peer)
             | Self::Placement(peer, _)

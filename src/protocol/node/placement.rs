@@ -122,6 +122,10 @@ impl<S: Store> Node<S> {
         results: Vec<(ContentHash, Result<(), FetchError>)>,
         out: &mut Outbox,
     ) {
+        if self.writes.on_fetched(transfer, &results) {
+            self.counters.payloads_fetched += results.iter().filter(|(_, result)| result.is_ok()).count() as u64;
+            return;
+        }
         let Some(holder) = self.transfers.holder(transfer) else { return };
         let (mut silent, mut brought) = (false, false);
         for (hash, result) in results {

@@ -65,6 +65,8 @@ pub(super) enum Via {
     Snapshot,
     /// A client waits for them, as for a write at this node.
     Shown,
+    /// This node needs them to follow the log, so they may use the room of the log.
+    CatchUp,
 }
 
 /// A peer's call that waits for this node's disk.
@@ -339,7 +341,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Merges records of another node; returns the keys of those that changed something.
-    fn merge_records(
+    pub(super) fn merge_records(
         &mut self,
         now: Now,
         from: NodeId,
@@ -351,11 +353,16 @@ impl<S: Store> Node<S> {
         let entries: Vec<(RecordKey, RecordEntry)> = entries.into_iter().map(|entry| (self.records.key(entry.id), entry)).collect();
         let present = match via {
             Via::Snapshot => Present::scan(&entries, &self.records)?,
-            Via::Rumor | Via::Given | Via::Requested | Via::Shown => Present::default(),
+            Via::Rumor | Via::Given | Via::Requested | Via::Shown | Via::CatchUp => Present::default(),
         };
-        let is_urgent = via == Via::Snapshot || via == Via::Shown && self.membership.trusts(from);
+        let is_urgent = matches!(via, Via::Snapshot | Via::CatchUp) || via == Via::Shown && self.membership.trusts(from);
         let is_behind = !is_urgent && self.records.store().is_behind();
-        let (room, has_room) = (self.records.room(), !is_behind && self.records.has_room_on_disk(entries.len()));
+        let has_room =
+            if via == Via::CatchUp { self.records.store().has_room_for_log() } else { self.records.has_room_on_disk(entries.len()) };
+        let (room, has_room, history) = (self.records.room(), has_room && !is_behind, self.history_origin());
+        // A list must show the state after one slot. So it begins again if versions come before their slots, and
+        // steady writes would starve it.
+        let waits_for_log = via != Via::CatchUp && self.history.is_complete() && self.writes.is_listing(now.instant);
         let mut changes: Vec<(RecordKey, Record, Record)> = Vec::with_capacity(entries.len().min(room));
         let mut met = BTreeSet::new();
         for (key, RecordEntry { id, versions }) in entries {
@@ -379,6 +386,13 @@ impl<S: Store> Node<S> {
             let versions = self.genuine(now, from, id, &before, versions, out);
             if self.is_evidence(id) && self.is_outwritten(now, &before, &versions) {
                 return Ok(vec![]);
+            }
+            let is_early = versions.versions().iter().any(|version| Some(version.origin) == history && !before.covers(version));
+            if is_early && !is_planted(Bug::ListAhead) {
+                if waits_for_log {
+                    continue;
+                }
+                self.counters.early_versions += 1;
             }
             let ground = if is_planted(Bug::StaleRumor) && via == Via::Rumor { &Record::default() } else { &before };
             let Some(record) = merged(ground, versions, self.credentials.is_some() && id.owner() != Some(OwnerId::FOUNDER)) else {

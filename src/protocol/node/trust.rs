@@ -6,14 +6,7 @@
 //! - A GUID that a node generates contains the id of its owner. A GUID without an owner is called **common**.
 //! - The **ledger** lists the access keys that an owner's nodes have issued or revoked.
 //!
-//! Ownership:
-//!
-//! 1. A version is valid if it is signed by a node of the GUID's owner or of the founder. For a common GUID, any
-//!    member's signature is enough.
-//! 2. A node checks the signature only if an untrusted node sent the version. So in a network with one owner, no
-//!    version is checked.
-//! 3. The check ignores whether the writer has been expelled since. Otherwise, nodes that received a version before the
-//!    expulsion would keep it while the other nodes reject it, and they would never converge.
+//! [`super::guests`] checks what untrusted nodes send. In a network with one owner, no version is checked.
 //!
 //! Access keys:
 //!
@@ -23,20 +16,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::io::{Event, ForgetError, Misbehaviour, Outbox, Output, Persist, Reply};
+use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, NotAdmitted, Scope};
 use crate::model::calls::{ClientCall, Target};
 use crate::model::grant::ledger::{Ledger, LedgerChange};
 use crate::model::grant::link::SignedLink;
 use crate::model::grant::{Invalid, IssuedKey};
-use crate::model::horizon::{Horizon, MODEST};
+use crate::model::horizon::MODEST;
 use crate::model::ids::{BlobId, NodeId, PublicKey};
 use crate::model::member::{Member, MemberState};
 use crate::model::owner::OwnerId;
-use crate::model::record::Record;
 use crate::model::time::Now;
-use crate::model::version::Version;
 use crate::node::{After, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -200,31 +191,6 @@ impl<S: Store> Node<S> {
         let mine = self.membership.me().owner();
         let is_orphaned = |owner| self.membership.nodes_of(owner).all(Member::is_expelled);
         self.credentials.is_none() || blob.owner().is_none_or(|owner| owner == mine || mine == OwnerId::FOUNDER && is_orphaned(owner))
-    }
-
-    /// Those of a peer's versions of a blob that count, if they would change `ours`.
-    pub(super) fn genuine(&mut self, now: Now, from: NodeId, blob: BlobId, ours: &Record, theirs: Record, out: &mut Outbox) -> Record {
-        let Some(network) = self.network().filter(|_| !self.membership.trusts(from)) else { return theirs };
-        let mut genuine = Record::default();
-        let is_new = |version: &&Version| !ours.covers(version) && Horizon::at(now.wall).reaches_easily(version.stamp);
-        for version in theirs.versions().iter().filter(is_new) {
-            // News of the origin may be on its way. A later exchange brings the version again. A history is no
-            // member: this node takes its versions from the messages, which it can check.
-            let Some(origin) = self.membership.member(version.origin) else { continue };
-            if self.debt(now, from) >= allowance::REFUSAL_THRESHOLD {
-                break;
-            }
-            let may =
-                blob.owner().is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&origin.owner())) || is_planted(Bug::OwnerUnchecked);
-            let price = origin.keys().map(|_| allowance::SIGNATURE).sum();
-            if !may {
-                self.misbehaved(from, Misbehaviour::Malformed, format!("blob {blob} was written by a node of the wrong owner"), out);
-            } else if origin.has_written(network, blob, version) || is_planted(Bug::VersionUnchecked) {
-                genuine.insert(version.clone());
-            }
-            self.charge(now, from, price);
-        }
-        genuine
     }
 
     /// Whether the record of a blob can show that another node has this one's key. Other owners can write any stamp of

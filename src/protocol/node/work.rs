@@ -27,7 +27,8 @@ impl<S: Store> Node<S> {
         self.exchange(now, out);
         self.take_snapshot(now, out);
         self.reconcile(now, out)?;
-        self.propose_writes(now, out)?;
+        self.repair_records(now, out)?;
+        self.order_writes(now, out)?;
         self.keep_history(now, out);
         self.push_for_visibility(now, out)?;
         self.place_payloads(now, out)?;

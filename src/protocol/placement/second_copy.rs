@@ -1,6 +1,6 @@
 //! Synchronous replication: makes a client wait until its write is durable on a second node, so that losing one disk
-//! does not lose an acknowledged write. S3 uploads use this. If no other node could store the write, the client does
-//! not wait. So this is weaker than a write quorum, which would refuse the write instead.
+//! does not lose an acknowledged write. Eventual buckets use this. If no other node could store the write, the client
+//! does not wait. So this is weaker than a write quorum, which would refuse the write instead.
 //!
 //! A peer reports its durable copy with an acknowledgement (ack). A node trusts the nodes of its own owner and those of
 //! the network's founder. The other owners in a closed network are called guests.
@@ -24,8 +24,9 @@ use crate::io::{Outbox, Output, Reply};
 use crate::membership::Membership;
 use crate::model::calls::ClientCall;
 use crate::model::error::StoreError;
-use crate::model::ids::{BlobId, NodeId};
-use crate::model::rendezvous::Ranking;
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::layout::Offer;
+use crate::model::rendezvous::{Candidate, Ranking};
 use crate::model::time::Instant;
 use crate::model::version::VersionId;
 use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};
@@ -58,19 +59,29 @@ impl SecondCopies {
     }
 }
 
-fn reply(call: ClientCall, is_replicated: bool) -> Output {
-    Output::Reply(call, Reply::Replicated(is_replicated))
+/// A live node that could hold the second copy of an ordered write.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SecondNode {
+    pub(crate) id: NodeId,
+    pub(crate) has_room: bool,
+    pub(crate) is_untrusted: bool,
+    pub(crate) is_keeper: bool,
+    pub(crate) shares_zone: bool,
+}
+
+fn reply(call: ClientCall, copies: Option<usize>) -> Output {
+    Output::Reply(call, Reply::Replicated(copies))
 }
 
 impl Placement {
     /// A trusted peer has sent an ack.
     pub(crate) fn on_ack(&mut self, ack: Ack, out: &mut Outbox) {
-        out.extend(self.second_copies.0.extract_if(.., |_, wait| wait.ack == ack).map(|(call, _)| reply(call, true)));
+        out.extend(self.second_copies.0.extract_if(.., |_, wait| wait.ack == ack).map(|(call, _)| reply(call, Some(2))));
     }
 
     /// Fails all waits, because the node stops.
     pub(crate) fn fail_second_copies(&mut self, out: &mut Outbox) {
-        out.extend(std::mem::take(&mut self.second_copies.0).into_keys().map(|call| reply(call, false)));
+        out.extend(std::mem::take(&mut self.second_copies.0).into_keys().map(|call| reply(call, None)));
     }
 
     pub(crate) fn on_replicate(
@@ -81,10 +92,10 @@ impl Placement {
         version: VersionId,
         is_stopping: bool,
     ) -> Result<(), StoreError> {
-        let payload = payload_of(cx.records, cx.records.key(id), version).inspect_err(|_| cx.output(reply(call, false)))?;
+        let payload = payload_of(cx.records, cx.records.key(id), version).inspect_err(|_| cx.output(reply(call, None)))?;
         let size = payload.map_or(0, |payload| payload.size);
         if is_stopping || self.second_copies.0.len() >= MAX_WAITING {
-            cx.output(reply(call, self.eligible_peers(cx.members, size).is_empty()));
+            cx.output(reply(call, self.eligible_peers(cx.members, size).is_empty().then_some(1)));
             return Ok(());
         }
         // The payloads of the clients that wait already share the link with this one.
@@ -104,7 +115,7 @@ impl Placement {
             let eligible = self.eligible_peers(cx.members, size);
             if eligible.is_empty() || until <= cx.now.instant {
                 self.second_copies.0.remove(&call);
-                cx.output(reply(call, eligible.is_empty()));
+                cx.output(reply(call, eligible.is_empty().then_some(1)));
                 continue;
             }
             let key = cx.records.key(ack.id);
@@ -116,15 +127,40 @@ impl Placement {
         Ok(())
     }
 
-    fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
-        if self.settings().copies.number() == Some(1) {
-            return vec![];
-        }
-        // Nodes make no offers while the network keeps all copies, and a newcomer's offer may not have arrived.
-        let offer = |id| self.candidates.iter().find(|candidate| candidate.id == id).map(|candidate| &candidate.offer);
-        let has_room = |id| offer(id).is_none_or(|offer| offer.gives() && offer.fits(size));
+    /// Whether the operator has asked for one copy only.
+    pub(crate) fn keeps_one_copy(&self) -> bool {
+        self.settings().copies.number() == Some(1)
+    }
+
+    /// Nodes make no offers while the network keeps all copies, and a newcomer's offer may not have arrived.
+    fn offer_of(&self, id: NodeId) -> Option<&Offer> {
+        self.candidates.iter().find(|candidate| candidate.id == id).map(|candidate| &candidate.offer)
+    }
+
+    fn has_room_at(&self, id: NodeId, size: u64) -> bool {
+        self.offer_of(id).is_none_or(|offer| offer.gives() && offer.fits(size))
+    }
+
+    /// The live nodes whose word about a copy counts: trusted ones, and those of guests that may vote.
+    pub(crate) fn second_nodes(&self, members: &Membership, hash: ContentHash, size: u64) -> Vec<SecondNode> {
+        let me = members.me().id;
+        let is_able = |candidate: &Candidate| candidate.id == me || members.is_live(candidate.id) && candidate.offer.fits(size);
+        let keepers = self.copies.map(|copies| Ranking::new(hash, &self.candidates).keepers(copies, is_able));
+        let zone = |id| self.offer_of(id).and_then(|offer| offer.zone.as_ref());
+        let describe = |id| SecondNode {
+            id,
+            has_room: self.has_room_at(id, size),
+            is_untrusted: !members.trusts(id),
+            is_keeper: keepers.as_ref().is_none_or(|keepers| keepers.contains(&id)),
+            shares_zone: zone(id).is_some() && zone(id) == zone(me),
+        };
         let others = members.others().map(|(member, _)| member.id);
-        others.filter(|id| members.is_live(*id) && members.trusts(*id) && has_room(*id)).collect()
+        others.filter(|id| members.is_live(*id) && members.speaks_for_history(*id)).map(describe).collect()
+    }
+
+    fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
+        let others = members.others().map(|(member, _)| member.id).filter(|_| !self.keeps_one_copy());
+        others.filter(|id| members.is_live(*id) && members.trusts(*id) && self.has_room_at(*id, size)).collect()
     }
 
     /// The keepers among the eligible peers. Peers that have stopped answering are asked only if there are no others.

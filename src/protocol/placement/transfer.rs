@@ -297,6 +297,11 @@ impl Transfers {
         taken
     }
 
+    /// The number of a new transfer.
+    pub(crate) fn next_id(&mut self) -> TransferId {
+        TransferId(self.ids.next())
+    }
+
     /// The transfers that are no longer throttled since the last call.
     pub(crate) fn take_hurried(&mut self) -> Vec<TransferId> {
         std::mem::take(&mut self.hurried)
@@ -412,7 +417,7 @@ impl Transfers {
         let target = members.target(from)?;
         let (lane, size, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.missing.size, want.rate))?;
         let hashes = self.batch(hash, from, members, now);
-        let transfer = TransferId(self.ids.next());
+        let transfer = self.next_id();
         let mut wants = Vec::with_capacity(hashes.len());
         for hash in &hashes {
             if let Some(want) = self.wants.get_mut(hash) {

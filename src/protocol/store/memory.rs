@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use crate::history::disk::HistoryStore;
 use crate::history::memory::MemoryHistory;
-use crate::model::condition::{Decision, Subject};
+use crate::history::outcome::Pin;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
 use crate::model::ids::ContentHash;
@@ -119,8 +119,20 @@ impl Store for MemoryStore {
         Ok(Ledger::default())
     }
 
-    fn decision(&self, _subject: Subject) -> Result<Option<Decision>, StoreError> {
-        Ok(None)
+    fn pins(&self) -> Result<Vec<Pin>, StoreError> {
+        Ok(vec![])
+    }
+
+    fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
+        let is_in = |key: &RecordKey, record: &Record| {
+            let object = record.winner().and_then(|winner| winner.content.payload()?.object.as_deref());
+            key.blob.owner() == Some(owner) && object.is_some_and(|object| object.bucket == bucket && !object.key.is_empty())
+        };
+        Ok(self.rows.borrow().iter().any(|(key, (_, record))| is_in(key, record)))
+    }
+
+    fn has_room_for_log(&self) -> bool {
+        true
     }
 
     fn history(&self) -> &dyn HistoryStore {

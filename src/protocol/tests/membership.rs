@@ -114,6 +114,10 @@ impl Played {
             | Request::Show(_)
             | Request::Grants(_)
             | Request::Snapshot(_)
+            | Request::Pin(_)
+            | Request::Submit(_)
+            | Request::Barrier(_)
+            | Request::Freeze(_)
             | Request::History(_) => Answer::Taken(Taken {}),
         };
         self.made.push(Made { at: self.now, to, incarnation: envelope.incarnation, request: envelope.body });

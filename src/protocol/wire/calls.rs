@@ -12,6 +12,7 @@ use super::{
     ItemsAnswer, ItemsRequest, Keeps, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, RecordsAnswer,
     RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
 };
+use super::{Freeze, Frozen, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission, Submitted};
 use crate::history::rpc::{HistoryAnswer, HistoryCall};
 use crate::model::horizon::Horizon;
 use crate::model::layout::Layout;
@@ -144,6 +145,14 @@ calls! {
         Probe(Probe) -> Probe, "probe", SMALL_CALL, "probe";
         /// About the message history.
         History(Box<HistoryCall>) -> History, "history", SMALL_CALL, "messages";
+        /// Asks the receiver to fetch and keep the bytes of writes that are about to be ordered.
+        Pin(PinRequest) -> Pin, "pin", SMALL_CALL, "payload";
+        /// Writes for the coordinator to order.
+        Submit(Submission) -> Submitted, "submit", SMALL_CALL, "messages";
+        /// A read barrier: what is the last slot that the receiver has voted on?
+        Barrier(LastVoteRequest) -> Barrier, "barrier", SMALL_CALL, "messages";
+        /// A recovery begins: the receiver stops voting, and reports what it has accepted.
+        Freeze(Freeze) -> Frozen, "freeze", BULK_CALL, "messages";
         /// Two nodes of one owner merge their ledgers.
         Grants(Grants) -> Grants, "grants", BULK_CALL, "members";
     }
@@ -176,6 +185,14 @@ calls! {
         Snapshot(SnapshotAnswer);
         /// To [`Request::History`].
         History(Box<HistoryAnswer>);
+        /// To [`Request::Pin`].
+        Pin(PinAnswer);
+        /// To [`Request::Submit`].
+        Submitted(Submitted);
+        /// To [`Request::Barrier`].
+        Barrier(LastVote);
+        /// To [`Request::Freeze`].
+        Frozen(Box<Frozen>);
         /// To [`Request::Grants`].
         Grants(Grants);
     }

@@ -84,6 +84,9 @@ pub struct PartitionsAnswer {
     /// One for each of the 256, in order.
     #[serde(with = "packed")]
     pub roots: Vec<Root>,
+    /// The sender's history and a slot of it, if these records cover all versions up to that slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied: Option<(uuid::Uuid, u64)>,
 }
 
 /// Asks for sketches of partitions, as they are at that moment.
@@ -188,6 +191,7 @@ impl Rules for CellsAnswer {
 impl Rules for PartitionsAnswer {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts(self.roots.iter().map(|root| root.count))?;
+        horizon.counts(self.applied.map(|(_, slot)| slot))?;
         exactly(self.roots.len(), PARTITIONS)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Fetch, Refusal, WriteError};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::event_log::EventLog;
-use super::handle::HistoryPersists;
+use super::handle::{HistoryPersists, Published};
 use super::persists::{Persists, Writing};
 
 /// How long the driver sleeps at most while the core has no deadline.
@@ -48,8 +48,9 @@ pub(super) enum Task {
 #[derive(Debug)]
 pub(super) struct Outlets {
     pub(super) delivered: watch::Sender<u64>,
+    pub(super) joined: watch::Sender<()>,
     pub(super) history_persists: watch::Sender<HistoryPersists>,
-    pub(super) alone: Arc<AtomicBool>,
+    pub(super) published: Arc<Published>,
 }
 
 /// The protocol core, and the calls that wait for it.
@@ -203,10 +204,17 @@ impl Core {
         if asked > 0 {
             self.outlets.history_persists.send_modify(|history_persists| history_persists.asked += asked);
         }
-        self.outlets.alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
+        self.publish();
         outputs.drain(..).for_each(|output| self.perform(output));
         self.outputs = outputs;
         self.deadline = self.node.deadline();
+    }
+
+    fn publish(&self) {
+        let Published { is_alone, needs_no_barrier, early_versions } = &*self.outlets.published;
+        is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
+        needs_no_barrier.store(self.node.needs_no_barrier(), Ordering::SeqCst);
+        early_versions.store(self.node.counters().early_versions, Ordering::SeqCst);
     }
 
     fn perform(&mut self, output: Output) {
@@ -235,6 +243,9 @@ impl Core {
             Output::Event(event) => {
                 if let Event::Delivered(place) = &event {
                     self.outlets.delivered.send_replace(place.index);
+                }
+                if let Event::HistoryJoined(_) = &event {
+                    self.outlets.joined.send_replace(());
                 }
                 self.changes.on_event(&event);
                 self.event_log.write(&event);

@@ -62,7 +62,10 @@ fn log(event: &Event) {
         Event::Refuted(incarnation) => tracing::info!(incarnation, "this node was wrongly reported as down and has corrected the report"),
         Event::NoHolder(hash) => tracing::debug!(%hash, "cannot fetch a payload: no node with a copy responds; will retry"),
         Event::Delivered(place) => tracing::debug!(message = %place.id, index = place.index, "message delivered"),
-        Event::HistoryJoined(founding) => tracing::info!(history = %founding.id, founder = %founding.founder, "joined a message history"),
+        Event::HistoryJoined(founding) => {
+            let what = if founding.descent.is_some() { "joined a history that a recovery founded" } else { "joined a message history" };
+            tracing::info!(history = %founding.id, founder = %founding.founder, timeline = founding.timeline(), "{what}");
+        }
         Event::HistoriesApart(member, founding) => tracing::warn!(
             %member, history = %founding.id,
             "this node and another member have separate message histories; choose the history to keep, and run \

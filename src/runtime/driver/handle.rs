@@ -2,12 +2,13 @@
 //! bounded channel, so callers wait when the core is overloaded (backpressure).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
 use gossip_cdn_protocol::io::{
-    AdoptError, CallError, ForgetError, Holders, MemberView, NoHolder, Refusal, Said, Say, SayError, Status, Write, WriteError, Written,
+    AdoptError, Barrier, CallError, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said, Say, SayError, Status,
+    Unavailable, Write, WriteError, Written,
 };
 use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::model::grant::Invalid;
@@ -39,11 +40,23 @@ pub struct Handle {
     store: Store,
     messages: mpsc::Sender<Message>,
     delivered: watch::Receiver<u64>,
+    joined: watch::Receiver<()>,
     history_persists: watch::Receiver<HistoryPersists>,
     changes: Feed<EventData>,
     exchanged: Exchanged,
+    published: Arc<Published>,
+}
+
+/// Facts about the core that handles read without a message. The driver updates them after every input, before it
+/// performs the outputs of that input.
+#[derive(Debug, Default)]
+pub(super) struct Published {
     /// Whether the core knows no other live member.
-    alone: Arc<AtomicBool>,
+    pub(super) is_alone: AtomicBool,
+    /// Whether the store alone answers a linearizable read.
+    pub(super) needs_no_barrier: AtomicBool,
+    /// See [`Handle::early_versions`].
+    pub(super) early_versions: AtomicU64,
 }
 
 /// The receiving end of a [`Handle`], for [`super::Driver`].
@@ -68,11 +81,12 @@ pub(super) struct HistoryPersists {
 pub fn channel(store: Store) -> (Handle, Inbox) {
     let (sender, receiver) = mpsc::channel(MAX_WAITING);
     let (telling, delivered) = watch::channel(0);
+    let (tell_joined, joined) = watch::channel(());
     let (count_persists, history_persists) = watch::channel(HistoryPersists::default());
-    let (feed, exchanged, alone) = (Feed::default(), Exchanged::default(), Arc::default());
+    let (feed, exchanged, published) = (Feed::default(), Exchanged::default(), Arc::default());
     let changes = Changes { feed: feed.clone(), exchanged: exchanged.clone(), me: store.identity().id };
-    let outlets = Outlets { delivered: telling, history_persists: count_persists, alone: Arc::clone(&alone) };
-    let handle = Handle { store, messages: sender, delivered, history_persists, changes: feed, exchanged, alone };
+    let outlets = Outlets { delivered: telling, joined: tell_joined, history_persists: count_persists, published: Arc::clone(&published) };
+    let handle = Handle { store, messages: sender, delivered, joined, history_persists, changes: feed, exchanged, published };
     (handle, Inbox { messages: receiver, changes, outlets })
 }
 
@@ -87,6 +101,10 @@ impl Handle {
 
     async fn command(&self, command: Command) -> Result<Reply, Stopped> {
         self.ask(|reply| Message::Command(command, None, reply)).await
+    }
+
+    fn is_alone(&self) -> bool {
+        self.published.is_alone.load(Ordering::Relaxed)
     }
 
     /// Passes a request of another node to the core and returns the answer.
@@ -114,15 +132,49 @@ impl Handle {
         }
     }
 
-    /// Waits until the live members serve this node's record of a blob. Returns whether all of them said so in time.
-    pub async fn make_visible(&self, blob: BlobId) -> bool {
-        self.alone.load(Ordering::Relaxed) || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
+    /// Waits until the store has every ordered write that was acknowledged anywhere before this call. Returns
+    /// [`Handle::early_versions`] as of the start of the barrier. An only voter returns at once.
+    pub async fn barrier(&self, kind: Barrier) -> Result<u64, Unavailable> {
+        let early_versions = self.early_versions();
+        if self.needs_no_barrier() {
+            return Ok(early_versions);
+        }
+        let Ok(Reply::Barrier(result)) = self.command(Command::Barrier(kind)).await else { return Err(Unavailable::Stopping) };
+        result
     }
 
-    /// Waits for a second durable copy of a version. Returns false if a live node would keep one, but none confirmed
-    /// it.
-    pub async fn replicate(&self, blob: BlobId, version: VersionId) -> bool {
-        self.alone.load(Ordering::Relaxed) || self.command(Command::Replicate(blob, version)).await == Ok(Reply::Replicated(true))
+    /// Whether the store alone answers a linearizable read, because this node is the only voter.
+    pub fn needs_no_barrier(&self) -> bool {
+        self.published.needs_no_barrier.load(Ordering::SeqCst)
+    }
+
+    /// How many ordered versions have reached the records ahead of their log slots. A page of a list is the state after
+    /// one slot if this number, read after the page, is still the one that its barrier returned.
+    pub fn early_versions(&self) -> u64 {
+        self.published.early_versions.load(Ordering::SeqCst)
+    }
+
+    /// Founds the next timeline of the history, with the live trusted nodes as voters, after a majority of the voters
+    /// was lost.
+    pub async fn recover(&self) -> Result<Founding, RecoverError> {
+        match self.command(Command::Recover).await {
+            Ok(Reply::Recover(result)) => result,
+            Ok(_) | Err(Stopped) => Err(RecoverError::Interrupted),
+        }
+    }
+
+    /// Waits until the live members serve this node's record of a blob. Returns whether all of them said so in time.
+    pub async fn make_visible(&self, blob: BlobId) -> bool {
+        self.is_alone() || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
+    }
+
+    /// Waits for a second durable copy of a version. Returns on how many nodes it is known to be durable, or `None` if
+    /// a live node would keep a copy, but none confirmed it.
+    pub async fn replicate(&self, blob: BlobId, version: VersionId) -> Option<usize> {
+        if self.is_alone() {
+            return Some(1);
+        }
+        if let Ok(Reply::Replicated(copies)) = self.command(Command::Replicate(blob, version)).await { copies } else { None }
     }
 
     /// Fetches a payload ahead of others. Resolves when it is durable here, or when no holder answered.
@@ -243,6 +295,11 @@ impl Handle {
         self.delivered.clone()
     }
 
+    /// Changes whenever this node has joined a history, durably.
+    pub fn joined(&self) -> watch::Receiver<()> {
+        self.joined.clone()
+    }
+
     /// The message history of this node, if it has one. Waits until everything that was acknowledged so far is on disk.
     pub async fn history(&self) -> Result<Option<History>, StoreError> {
         let mut history_persists = self.history_persists.clone();
@@ -262,7 +319,8 @@ impl Handle {
         self.exchanged.shown()
     }
 
-    /// Lets no client wait for other nodes any more, because this node is about to stop.
+    /// Lets no client wait for other nodes any more, because this node is about to stop. Resolves when the ordered
+    /// writes under way have ended.
     pub async fn conclude(&self) -> Result<(), Stopped> {
         self.command(Command::Conclude).await.map(|_| ())
     }

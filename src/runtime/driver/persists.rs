@@ -5,6 +5,8 @@
 //! 2. A write that no caller waits for is delayed by up to [`COMPANY`], so that it can share an fsync with the next
 //!    urgent write (group commit). For example, the delivery of a message is stored together with the client's next
 //!    message. This batching cuts the latency of a single client by a third.
+//! 3. A payload is protected from the moment at which the core asks to pin it, even if its transfer ends before the pin
+//!    is written.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::model::calls::PersistId;
 use gossip_cdn_protocol::{Persist, StoreError};
 use gossip_cdn_schema::events::EventData;
-use gossip_cdn_store::{Room, Store};
+use gossip_cdn_store::{Pin, Room, Store};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::Instant;
@@ -23,8 +25,8 @@ const COMPANY: Duration = Duration::from_millis(5);
 /// The persists that are not written yet.
 pub(super) struct Persists {
     store: Store,
-    /// Not passed to the writer yet; each with the changes to announce once it is durable.
-    asked: VecDeque<(Persist, Vec<EventData>)>,
+    /// Not passed to the writer yet; each with the changes to announce once it is durable, and its pins.
+    asked: VecDeque<(Persist, Vec<EventData>, Vec<Pin>)>,
     /// When to pass on `asked`, while all of them may wait.
     until: Option<Instant>,
     /// Passed to the writer, oldest first.
@@ -39,6 +41,7 @@ pub(super) struct Writing {
     /// What to announce if it is durable.
     pub(super) told: Vec<EventData>,
     durable: oneshot::Receiver<Result<(), StoreError>>,
+    _pins: Vec<Pin>,
 }
 
 impl Persists {
@@ -52,7 +55,8 @@ impl Persists {
         } else if self.asked.is_empty() {
             self.until = Some(Instant::now() + COMPANY);
         }
-        self.asked.push_back((persist, told));
+        let pins = self.store.pin_ahead(&persist);
+        self.asked.push_back((persist, told, pins));
     }
 
     /// Ends the waiting time: the next [`Persists::submit`] passes on everything.
@@ -102,9 +106,9 @@ impl Persists {
 
     /// Passes the next persist to the writer, in the room that was reserved in its queue.
     pub(super) fn submit_in(&mut self, room: Room) {
-        let Some((persist, told)) = self.asked.pop_front() else { return };
+        let Some((persist, told, _pins)) = self.asked.pop_front() else { return };
         let (reply, durable) = oneshot::channel();
-        self.writing.push_back(Writing { token: persist.id, history: persist.history.len() as u64, told, durable });
+        self.writing.push_back(Writing { token: persist.id, history: persist.history.len() as u64, told, durable, _pins });
         room.persist(persist, reply);
     }
 

@@ -75,8 +75,8 @@ impl Denial {
             }
             Self::HasSettings => forbidden(
                 "right",
-                "This bucket has settings, such as a quota or public access, so removing it needs the admin right. Ask for a key that \
-                 has it.",
+                "This bucket has settings, such as a quota, public access or eventual consistency, so removing it needs the admin \
+                 right. Ask for a key that has it.",
             ),
             Self::NotListable => forbidden("not-listable", "This folder cannot be listed. Use the full address of a file in it."),
             Self::NeedsRootKey => {

@@ -71,6 +71,10 @@ impl Service {
     /// Verifies a folder's link for an object that is named by its GUID. Every refusal has the same reason, so that it
     /// does not reveal whether the object exists.
     async fn verify_in_folder(&self, token: SignedLink, blob: BlobId) -> Result<Result<Shared, Invalid>, Error> {
+        if self.check_token(token).await?.is_ok() && self.barriers.is_strong(Resource::Blob(blob))? {
+            // Only the record tells in which folder the object is.
+            self.barriers.pass().await?;
+        }
         let record = self.store.blob(blob)?.filter(|_| !self.is_foreign_object(blob)).unwrap_or_default();
         let Some(object) = record.payloads().find_map(|payload| payload.object.as_deref()) else { return Ok(Err(Invalid::Unknown)) };
         Ok(self.verify_link(token, Resource::Object(self.buckets.owner, &object.bucket, &object.key)).await?.or(Err(Invalid::Unknown)))

@@ -10,24 +10,26 @@
 //!    aborted upload leaves nothing behind.
 //! 2. Once `publish` has been called, it finishes even if the client disconnects. Only the response is lost.
 //! 3. An upload that is too large, or for which there is no space, is refused as soon as this is known.
-//! 4. `publish` checks the create right and the quotas for all of its payloads before it writes the first one.
+//! 4. `publish` checks the quotas for all of its payloads before it writes the first one.
+//! 5. A key with only the create right may add blobs, but never replace them. That is a precondition of its writes, so
+//!    it is checked in one step with the write.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _};
-use gossip_cdn_protocol::io::{Write, WriteError, Written};
-use gossip_cdn_protocol::model::condition::Change;
+use gossip_cdn_protocol::io::{Barrier, Write, WriteError, Written};
+use gossip_cdn_protocol::model::condition::{Change, Precondition};
+use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::{BlobId, Payload};
+use gossip_cdn_protocol::{BlobId, Content, Payload};
 use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_store::{Generation, Pin, Stored, version_cost};
 
-use super::create_only::{Creation, contended};
-use super::{Blobs, Condition, Copies};
+use super::{Blobs, WriteOptions};
 use crate::Error;
-use crate::auth::Principal;
+use crate::auth::{Denial, Principal, Resource};
 use crate::multipart::upload_of;
-use crate::quota::Reservation;
+use crate::quota::{Reservation, limited_key};
 
 /// How many bytes to receive between two checks of the room.
 const ROOM_STEP: u64 = 64 << 20;
@@ -52,12 +54,11 @@ pub struct Arrived {
     pub author: Principal,
 }
 
-/// A payload that has passed the checks of rights and quotas.
-struct Cleared {
-    payload: Payload,
-    generation: Generation,
-    pin: Pin,
-    creation: Option<Creation>,
+/// The write of a payload that has passed the checks of quotas. It holds the bytes and their space until it is dropped.
+pub(crate) struct Cleared {
+    pub(crate) write: Write,
+    pub(crate) generation: Generation,
+    _pin: Pin,
     _space: Option<Reservation>,
 }
 
@@ -115,66 +116,104 @@ impl Blobs {
     }
 
     /// Publishes the payloads of one author under `blob`, or each under a new id. The writes run together, so that they
-    /// share commits.
-    pub async fn publish(
-        &self,
-        blob: Option<BlobId>,
-        arrived: Vec<Arrived>,
-        condition: Condition,
-        copies: Copies,
-    ) -> Result<Vec<Written>, Error> {
+    /// share commits. Objects are published by [`crate::buckets::Buckets::put`].
+    pub async fn publish(&self, blob: Option<BlobId>, arrived: Vec<Arrived>, options: WriteOptions) -> Result<Vec<Written>, Error> {
         let blobs = self.clone();
         let publishing = async move {
             let author = arrived.first().map(|arrived| arrived.author.clone()).unwrap_or_default();
-            let cleared = arrived.into_iter().map(|arrived| blobs.clear(blob, arrived)).collect::<Result<Vec<_>, _>>()?;
-            // The key has already paid for a multipart upload, part by part.
-            let unpaid = cleared.iter().map(|cleared| &cleared.payload).filter(|payload| upload_of(payload).is_none());
-            let cost = unpaid.map(version_cost).sum();
-            blobs.quotas.charge(&author, cost).await?;
-            let writes = cleared.into_iter().map(|cleared| blobs.put(blob, cleared, &condition, copies));
-            join_all(writes).await.into_iter().collect::<Result<Vec<_>, Error>>()
+            let mut cleared = Vec::with_capacity(arrived.len());
+            for arrived in arrived {
+                cleared.push(blobs.clear(blob, arrived, &options).await?);
+            }
+            blobs.charge(&author, &cleared).await?;
+            let writes = cleared.iter().map(|cleared| blobs.write(&author, cleared.write.clone(), Some(cleared.generation)));
+            let results = join_all(writes).await;
+            for written in results.iter().flatten() {
+                blobs.on_published(written).await;
+            }
+            results.into_iter().collect::<Result<Vec<_>, Error>>()
         };
         self.tasks.spawn(publishing).await.map_err(|_| Error::Stopped)?
     }
 
-    /// Checks that the author may write the payload, and reserves its space in its bucket.
-    fn clear(&self, blob: Option<BlobId>, arrived: Arrived) -> Result<Cleared, Error> {
+    /// Describes the write of a payload, and reserves its space in its bucket.
+    pub(crate) async fn clear(&self, blob: Option<BlobId>, arrived: Arrived, options: &WriteOptions) -> Result<Cleared, Error> {
         let Arrived { stored: Stored { hash, sha256, size, generation, pin }, media_type, file_name, object, is_public, author } = arrived;
         let payload = Payload { hash, sha256, size, media_type, file_name, object, is_public };
-        let (creation, _space) = match blob {
-            Some(blob) => {
-                (self.check_replacement(&author, blob, &payload)?, self.quotas.reserve_version(blob, &payload, upload_of(&payload))?)
-            }
-            None => (None, None),
+        let _space = match blob {
+            Some(blob) => self.quotas.reserve_version(blob, &payload, upload_of(&payload)).await?,
+            None => None,
         };
-        Ok(Cleared { payload, generation, pin, creation, _space })
+        let is_create_only = blob.is_some() && !may_replace(&author, &payload);
+        if is_create_only && payload.object.is_none() && blob.is_some_and(BlobId::is_of_key) {
+            // An upload to a GUID is never an object, so a right in the bucket does not cover it.
+            return Err(Denial::Lacks(Right::Write).into());
+        }
+        let mut write = options.write(blob, Change::Put(payload));
+        write.condition.0.extend(is_create_only.then_some(Precondition::AbsentOrSame));
+        Ok(Cleared { write, generation, _pin: pin, _space })
     }
 
-    async fn put(&self, blob: Option<BlobId>, cleared: Cleared, condition: &Condition, copies: Copies) -> Result<Written, Error> {
-        let Cleared { payload, generation, pin, creation, _space } = cleared;
-        let (hash, size, completes) = (payload.hash, payload.size, upload_of(&payload));
-        let (change, expected) = (Change::Put(payload), creation.as_ref().map(|creation| creation.checked.clone()));
-        let write = Write { blob, change, condition: None, expected, copies: copies.wanted, timeout: copies.timeout };
-        if condition.is_named() {
-            // An earlier attempt may have succeeded at a node that is gone. Then these are the only bytes.
-            self.store.save_ahead(hash).await?;
-        }
-        let written = self.write(write, condition, Some(generation)).await;
-        // From here on, only a record can keep the payload.
-        drop(pin);
-        let written = written.map_err(|error| {
-            if creation.is_some() && !condition.has_rule() && matches!(error, WriteError::Unexpected(_)) {
-                return contended();
+    /// Charges the author's key for these writes, or for none of them.
+    pub(crate) async fn charge(&self, author: &Principal, cleared: &[Cleared]) -> Result<(), Error> {
+        let mut cost = 0;
+        for Cleared { write, .. } in cleared {
+            let Change::Put(payload) = &write.change else { continue };
+            if limited_key(author).is_some() {
+                // A charge is never refunded.
+                Box::pin(self.foresee(write, &Content::Payload(payload.clone()))).await?;
             }
-            // The disk may have become full since the upload began.
-            let is_full = matches!(error, WriteError::Store(_)) && matches!(self.store.room_for(0), Ok(false));
-            if is_full { Error::DiskFull } else { error.into() }
-        })?;
-        if let Some(upload) = completes {
-            self.store.multipart(upload).mark_completed();
+            // The key has already paid for a multipart upload, part by part.
+            cost += if upload_of(payload).is_none() { version_cost(payload) } else { 0 };
+        }
+        self.quotas.charge(author, cost).await
+    }
+
+    /// Refuses an upload before its body is read, if its preconditions are sure to fail.
+    pub async fn check_condition(&self, blob: Option<BlobId>, options: &WriteOptions) -> Result<(), Error> {
+        // A client's preconditions do not depend on the new content.
+        Box::pin(self.foresee(&options.write(blob, Change::Delete), &Content::Tombstone)).await
+    }
+
+    /// Fails if the preconditions of a write do not hold for the latest record. A request that may be a repeat passes,
+    /// because the winner may be its own earlier attempt.
+    async fn foresee(&self, write: &Write, content: &Content) -> Result<(), Error> {
+        let check = || {
+            let record = write.blob.map(|blob| self.store.blob(blob)).transpose()?.flatten().unwrap_or_default();
+            Ok::<_, Error>(write.condition.check(&record, content).map_err(WriteError::from))
+        };
+        let is_completion = content.payload().and_then(upload_of).is_some();
+        let may_be_repeat = write.name.is_some() || is_completion || write.blob.is_some_and(|blob| self.undecided.has_blob(blob));
+        if write.condition.0.is_empty() || may_be_repeat || check()?.is_ok() {
+            return Ok(());
+        }
+        // This node may have been away, so its record counts only after a barrier.
+        if let Some(blob) = write.blob
+            && (write.condition.needs_order() || self.barriers.is_strong(Resource::Blob(blob))?)
+        {
+            self.driver.barrier(Barrier::Read).await?;
+        }
+        Ok(check()??)
+    }
+
+    /// Finishes an upload that has succeeded. Call it while the bytes are still held.
+    pub(crate) async fn on_published(&self, written: &Written) {
+        let Some(payload) = &written.payload else { return };
+        // A repeat makes no record that would save its bytes, and the node of the first attempt may be gone.
+        if written.is_repeat
+            && let Err(error) = self.store.save_ahead(payload.hash).await
+        {
+            tracing::debug!(%error, "cannot save the bytes of a repeated upload");
         }
         self.counts.uploads.inc();
-        self.counts.uploaded_bytes.inc_by(size);
-        Ok(written)
+        self.counts.uploaded_bytes.inc_by(payload.size);
     }
+}
+
+/// Whether the author has the write right for this payload, and not only the create right.
+fn may_replace(author: &Principal, new: &Payload) -> bool {
+    author.issued_key().is_none_or(|key| match &new.object {
+        Some(object) => key.scope.allows(Right::Write, &object.bucket, &object.key),
+        None => key.scope.allows_everywhere(Right::Write),
+    })
 }

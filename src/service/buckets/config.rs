@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, StoreError, VectorClock, WallTime};
+use gossip_cdn_protocol::writes::consistency::{self, CONSISTENCY, EVENTUAL, INCARNATION};
+use gossip_cdn_protocol::{BlobId, Stamp, StoreError, VectorClock, WallTime};
 use gossip_cdn_store::Store;
 
 /// The entry that says when the bucket was created, in milliseconds since 1970. Only changed settings have it.
@@ -28,6 +29,8 @@ pub struct BucketConfig {
     pub max_bytes: Option<u64>,
     /// The most objects that the bucket may hold.
     pub max_objects: Option<u64>,
+    /// Whether each node reads and writes the objects on its own, instead of in the order of the log.
+    pub is_eventual: bool,
     /// Entries that this release does not know. They are written back unchanged, so that a change at an older node
     /// does not erase the settings of a newer one.
     unknown: BTreeMap<String, String>,
@@ -39,13 +42,16 @@ pub(super) struct StoredSettings {
     pub(super) config: BucketConfig,
     /// When the bucket was created; `None` if it never was, or has been removed.
     pub(super) created: Option<WallTime>,
+    /// See [`consistency::incarnation`].
+    pub(super) incarnation: Stamp,
     /// The vector clock of the record.
     pub(super) clock: VectorClock,
 }
 
 impl StoredSettings {
     /// Reads the settings. Among concurrent versions, changed settings take precedence over defaults and deletes,
-    /// and an object is public only if all changed versions say so.
+    /// and an object is public only if all changed versions say so. A removed bucket is private, and the settings of a
+    /// bucket that was created again count as changed. So an old public version never opens a later bucket.
     pub(super) fn read(store: &Store, owner: OwnerId, bucket: &str) -> Result<Self, StoreError> {
         let record = store.blob(BlobId::of_key(owner, bucket, ""))?.unwrap_or_default();
         let live = record.versions().iter().filter_map(|version| Some((version.stamp.wall(), version.content.payload()?.object.as_ref()?)));
@@ -54,8 +60,12 @@ impl StoredSettings {
             .filter(|_| record.winning_hash().is_some())
             .map(|(written, entries)| entries.get(CREATED).and_then(|millis| millis.parse().ok()).map_or(written, WallTime).min(written));
         let changed = live.map(|(_, object)| &object.system_metadata).filter(|entries| !entries.is_empty());
-        let config = changed.map(BucketConfig::decode).reduce(BucketConfig::restricted_by).unwrap_or_default();
-        Ok(Self { config, created, clock: record.join() })
+        let mut config = changed.map(BucketConfig::decode).reduce(BucketConfig::restricted_by).unwrap_or_default();
+        config.is_eventual = consistency::is_eventual(&record);
+        if created.is_none() {
+            config.set_public("", false);
+        }
+        Ok(Self { config, created, incarnation: consistency::incarnation(&record), clock: record.join() })
     }
 }
 
@@ -91,7 +101,8 @@ impl BucketConfig {
         let mut config = Self::default();
         for (name, value) in entries {
             match name.split_once(':').unwrap_or((name, "")) {
-                (CREATED, "") => {}
+                // These are read from the record as a whole.
+                (CREATED | INCARNATION | CONSISTENCY, "") => {}
                 (PUBLIC, prefix) => drop(config.public.insert(prefix.to_owned())),
                 (LISTABLE, "") => config.is_listable = true,
                 (MAX_BYTES, "") => config.max_bytes = value.parse().ok(),
@@ -102,12 +113,21 @@ impl BucketConfig {
         config
     }
 
-    pub(super) fn encode(self, created: WallTime) -> BTreeMap<String, String> {
+    /// The entries of a new bucket. The first bucket of a name has none if its settings are the defaults.
+    pub(super) fn encode_new(self, incarnation: Stamp) -> BTreeMap<String, String> {
+        let is_plain = self == Self::default() && incarnation == Stamp::default();
+        // Reading takes the earlier of this creation time and the time of the write.
+        if is_plain { BTreeMap::new() } else { self.encode(WallTime(u64::MAX), incarnation) }
+    }
+
+    pub(super) fn encode(self, created: WallTime, incarnation: Stamp) -> BTreeMap<String, String> {
         let public = self.public.iter().map(|prefix| if prefix.is_empty() { PUBLIC.to_owned() } else { format!("{PUBLIC}:{prefix}") });
         let flags = public.chain(self.is_listable.then(|| LISTABLE.to_owned())).map(|name| (name, String::new()));
         let numbers = [(CREATED, Some(created.0)), (MAX_BYTES, self.max_bytes), (MAX_OBJECTS, self.max_objects)];
         let numbers = numbers.into_iter().filter_map(|(name, number)| Some((name.to_owned(), number?.to_string())));
-        flags.chain(numbers).chain(self.unknown).collect()
+        let mode = self.is_eventual.then(|| (CONSISTENCY.to_owned(), EVENTUAL.to_owned()));
+        let incarnation = (incarnation != Stamp::default()).then(|| (INCARNATION.to_owned(), incarnation.to_string()));
+        flags.chain(numbers).chain(mode).chain(incarnation).chain(self.unknown).collect()
     }
 }
 
@@ -124,7 +144,7 @@ mod tests {
         let mut config = BucketConfig::decode(&entries(&[("created", "7"), ("public", ""), ("listable", ""), ("versioning", "on")]));
         assert!(config.is_public("a") && config.is_listable);
         config.set_public("", false);
-        assert_eq!(config.encode(WallTime(7)), entries(&[("created", "7"), ("versioning", "on")]));
+        assert_eq!(config.encode(WallTime(7), Stamp::default()), entries(&[("created", "7"), ("versioning", "on")]));
     }
 
     #[test]
@@ -143,7 +163,7 @@ mod tests {
     fn a_public_prefix_opens_only_the_keys_under_it() {
         let mut config = BucketConfig::default();
         config.set_public("img/", true);
-        let config = BucketConfig::decode(&config.encode(WallTime(7)));
+        let config = BucketConfig::decode(&config.encode(WallTime(7), Stamp::default()));
         assert_eq!(["img/a", "img/", "img", "", "a/img/"].map(|key| config.is_public(key)), [true, true, false, false, false]);
     }
 }

@@ -161,9 +161,16 @@ mod tests {
         async fn say(&mut self) -> Result<(), String> {
             let mut change = Persist { history: vec![HistoryChange::Keep(message(self.messages + 1))], ..Persist::default() };
             if self.messages == 0 {
-                change
-                    .history
-                    .insert(0, HistoryChange::Join(Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2] }));
+                change.history.insert(
+                    0,
+                    HistoryChange::Join(Founding {
+                        id: uuid::Uuid::from_u128(1),
+                        founder: node(1),
+                        others: [None; 2],
+                        descent: None,
+                        began_empty: false,
+                    }),
+                );
                 // This is too long for the journal, so the tables take everything at once.
                 change.contacts = Some(vec!["a".repeat(CAPACITY / 2)]);
             }

@@ -6,23 +6,22 @@
 //! 2. A node may accept messages from clients before it belongs to any history. These messages are stored under the nil
 //!    UUID as their history id. When the node joins its first history, the commit with [`HistoryChange::Join`] removes
 //!    these rows and stores the messages again under the real id.
-//! 3. A conditional write (compare-and-swap) is sent as a message, and creates a blob version only after Paxos has
-//!    decided it. Until then, the stored message protects the uploaded content from garbage collection, unless the node
-//!    switches to another history.
+//! 3. Slots of outcomes are deleted when the core cuts them, or when the node leaves their history. The database reuses
+//!    their pages.
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, Place};
 use gossip_cdn_protocol::history::epoch::Epoch;
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Accepted, Batch, Entry};
-use gossip_cdn_protocol::{ContentHash, NodeId};
-use redb::Error;
+use redb::{Error, ReadableTable, Value, WriteTransaction};
 use uuid::Uuid;
 
 use super::rows::{self, HistoryState, Standing, damaged};
-use crate::tables;
+use crate::tables::{self, StoreTable};
 use crate::view::Changes;
 
 /// Weight of a change in a batch besides its messages, in bytes: about its rows.
@@ -30,14 +29,28 @@ const CHANGE_BYTES: usize = 512;
 
 /// About how many bytes a commit with these changes writes.
 pub(crate) fn weight(changes: &[HistoryChange]) -> usize {
-    let bodies = |batch: &Batch| batch.messages().map(Message::length).sum::<usize>();
     let weight = |change: &HistoryChange| match change {
         HistoryChange::Keep(message) | HistoryChange::Deliver(_, message) => message.length(),
-        HistoryChange::Accept(_, Accepted { batch, .. }) | HistoryChange::Decide(_, batch, _) => bodies(batch),
+        HistoryChange::Accept(_, Accepted { batch, .. }) | HistoryChange::Decide(_, batch, _) => batch.length(),
         HistoryChange::Join(_) | HistoryChange::Withhold(_) | HistoryChange::Release | HistoryChange::Forget(_) => 0,
         HistoryChange::Own(_) | HistoryChange::Promise(_) | HistoryChange::Reach(_) => 0,
+        HistoryChange::Skip(_) | HistoryChange::Cut(_) | HistoryChange::Lack(_) | HistoryChange::CaughtUp(_) => 0,
     };
     changes.iter().map(|change| weight(change) + CHANGE_BYTES).sum()
+}
+
+/// Notes that the records may lack versions of all slots that are decided here, because some were removed. The
+/// transaction must have all rows of the journal.
+pub(crate) fn mark_incomplete(transaction: &WriteTransaction) -> Result<(), Error> {
+    let current = transaction.open_table(tables::META.definition)?.get(tables::HISTORY)?.map(|row| tables::from_json::<Uuid>(row.value()));
+    // A node without a history has applied no slot.
+    let Some(id) = current.transpose()? else { return Ok(()) };
+    let mut histories = transaction.open_table(tables::HISTORIES.definition)?;
+    let state = histories.get(id.as_bytes())?.map(|row| tables::from_json::<HistoryState>(row.value()));
+    let mut state = state.ok_or_else(|| damaged("the state of the current history is missing"))??;
+    state.lacks = state.lacks.max(Some(state.decided));
+    histories.insert(id.as_bytes(), tables::to_json(&[], &state)?.as_slice())?;
+    Ok(())
 }
 
 /// The history that a commit changes, cached in front of its rows.
@@ -48,8 +61,6 @@ pub(crate) struct Changing {
     last: BTreeMap<(NodeId, Channel), u64>,
     /// The slot decided or delivered last.
     at: Option<Slot>,
-    /// Payloads that a kept message has ceased to claim.
-    pub(crate) released: Vec<ContentHash>,
 }
 
 struct Slot {
@@ -67,7 +78,7 @@ impl Changing {
 
     fn open(rows: &Changes, id: Uuid) -> Result<Self, Error> {
         let state = rows.get(tables::HISTORIES, id.as_bytes())?.map(|row| tables::from_json(row.value())).transpose()?;
-        Ok(Self { id, state: state.unwrap_or_default(), last: BTreeMap::new(), at: None, released: Vec::new() })
+        Ok(Self { id, state: state.unwrap_or_default(), last: BTreeMap::new(), at: None })
     }
 
     /// Writes the remaining rows, after the last change.
@@ -84,11 +95,7 @@ impl Changing {
         match change {
             HistoryChange::Join(founding) => self.join(rows, founding)?,
             HistoryChange::Keep(message) => {
-                let name = rows::name(self.id, message.id);
-                rows.insert_bytes(tables::KEPT, &name, rows::message_row(message).into());
-                if let Some(hash) = message.proposed_payload() {
-                    rows.insert(tables::PROPOSED, &tables::join(&hash.0, &name), ());
-                }
+                rows.insert_bytes(tables::KEPT, &rows::name(self.id, message.id), rows::message_row(message).into());
             }
             HistoryChange::Withhold(id) => _ = self.state.withheld.insert(*id),
             HistoryChange::Release => self.release(rows)?,
@@ -100,6 +107,10 @@ impl Changing {
             HistoryChange::Promise(ballot) => self.state.promised = self.state.promised.max(Some(*ballot)),
             HistoryChange::Accept(slot, accepted) => self.accept(rows, *slot, accepted),
             HistoryChange::Decide(slot, batch, epoch) => self.decide(rows, *slot, batch, epoch)?,
+            HistoryChange::Skip(slot) => self.skip(rows, *slot)?,
+            HistoryChange::Cut(slot) => self.cut(rows, *slot)?,
+            HistoryChange::Lack(slot) => self.state.lacks = self.state.lacks.max(Some(*slot)),
+            HistoryChange::CaughtUp(slot) => self.state.lacks = self.state.lacks.filter(|lacks| lacks > slot),
             HistoryChange::Deliver(place, message) => self.deliver(rows, place, message)?,
             HistoryChange::Reach(slot) => self.state.slot = *slot,
         }
@@ -115,16 +126,12 @@ impl Changing {
             kept.iter().for_each(|name| rows.remove(tables::KEPT, name));
             rows.remove(tables::HISTORIES, self.id.as_bytes());
         } else {
+            self.cut(rows, u64::MAX)?;
             self.close(rows)?;
         }
         rows.insert(tables::META, tables::HISTORY, tables::to_json(&[], &founding.id)?.as_slice());
         *self = Self::open(rows, founding.id)?;
         self.state.founding = Some(*founding);
-        let proposed: Vec<_> = rows.range(tables::PROPOSED, ..)?.map(|row| Ok(*row?.0.value())).collect::<Result<_, Error>>()?;
-        for key in &proposed {
-            rows.remove(tables::PROPOSED, key);
-            self.released.push(ContentHash(tables::halves::<32, 41>(key).0));
-        }
         Ok(())
     }
 
@@ -141,13 +148,8 @@ impl Changing {
 
     fn keep_no_more(&mut self, rows: &mut Changes, id: MessageId) -> Result<(), Error> {
         let name = rows::name(self.id, id);
-        let Some(row) = rows.get(tables::KEPT, &name)? else { return Ok(()) };
-        rows.remove(tables::KEPT, &name);
-        if id.channel == Channel::Ordered
-            && let Some(hash) = rows::message_of(row.value())?.proposed_payload()
-        {
-            rows.remove(tables::PROPOSED, &tables::join(&hash.0, &name));
-            self.released.push(hash);
+        if rows.has(tables::KEPT, &name)? {
+            rows.remove(tables::KEPT, &name);
         }
         Ok(())
     }
@@ -170,10 +172,54 @@ impl Changing {
         if !rows.get(tables::SLOTS, &key)?.is_some_and(|accepted| accepted.value().starts_with(&row)) {
             rows.insert_bytes(tables::SLOTS, &key, row.into());
         }
+        if batch.outcomes().is_some() {
+            rows.insert(tables::TAIL, &key, ());
+        }
         let link = super::link(rows, self.id, slot - 1)?.unwrap_or(Link::START).then(batch);
         rows.insert(tables::CHAIN, &key, &link.hash.0);
         self.at = Some(Slot { number: slot, batch: batch.clone(), passed: 0 });
         Ok(())
+    }
+
+    /// Passes over the undecided slots up to `last`.
+    fn skip(&mut self, rows: &mut Changes, last: u64) -> Result<(), Error> {
+        let decided = self.state.decided;
+        if last <= decided {
+            return Err(damaged("a decided log slot was skipped"));
+        }
+        self.keys(rows, tables::SLOTS, decided, last)?.iter().for_each(|accepted| rows.remove(tables::SLOTS, accepted));
+        let link = super::link(rows, self.id, decided)?.unwrap_or(Link::START);
+        rows.insert(tables::CHAIN, &rows::at(self.id, last), &link.hash.0);
+        self.state.decided = last;
+        Ok(())
+    }
+
+    /// Deletes the decided slots of outcomes up to `last`.
+    fn cut(&mut self, rows: &mut Changes, last: u64) -> Result<(), Error> {
+        let last = last.min(self.state.decided);
+        if last <= self.state.cut {
+            return Ok(());
+        }
+        for key in self.keys(rows, tables::TAIL, self.state.cut, last)? {
+            rows.remove(tables::TAIL, &key);
+            rows.remove(tables::SLOTS, &key);
+            if rows::number_of(&key) != self.state.decided {
+                rows.remove(tables::CHAIN, &key);
+            }
+        }
+        self.state.cut = last;
+        Ok(())
+    }
+
+    /// The keys that a table has for the slots after `after`, up to `last`.
+    fn keys<V: Value>(
+        &self,
+        rows: &Changes,
+        table: StoreTable<&'static [u8; 24], V>,
+        after: u64,
+        last: u64,
+    ) -> Result<Vec<[u8; 24]>, Error> {
+        rows.range(table, &rows::at(self.id, after + 1)..=&rows::at(self.id, last))?.map(|row| Ok(*row?.0.value())).collect()
     }
 
     /// Delivers a message, which must be the next one of its origin and channel.

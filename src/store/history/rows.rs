@@ -2,7 +2,7 @@
 //!
 //! The tables use these terms:
 //!
-//! - A *slot* is a position in the Paxos log. It holds a batch of ordered messages.
+//! - A *slot* is a position in the Paxos log. It holds a batch of ordered messages, or the [`outcomes`] of writes.
 //! - A message's *delivery index* is its position in this node's delivery order.
 //! - An ordered message's *number* is its position in the total order, which is the same on all nodes.
 //! - A message's *origin* is the node that accepted it from a client. Its *frontier* lists its causal dependencies.
@@ -12,6 +12,7 @@
 //! | [`tables::HISTORIES`] | | [`HistoryState`], as JSON |
 //! | [`tables::SLOTS`] | slot | its batch, followed by the ballot if this node accepted it before the decision |
 //! | [`tables::CHAIN`] | decided slot | the hash chain up to that slot |
+//! | [`tables::TAIL`] | decided slot of outcomes | |
 //! | [`tables::KEPT`] | id of an undelivered message | the message |
 //! | [`tables::PLACES`] | delivery index | delivery time, slot, number, and the message or a reference to it |
 //! | [`tables::INDEXES`] | message id | delivery index |
@@ -31,7 +32,10 @@
 //!
 //! 1. The rows of `SLOTS` up to [`HistoryState::decided`] hold decided batches, and later rows hold accepted proposals.
 //!    So a batch that is accepted and then decided is written only once: the decision only advances that counter.
-//! 2. Decoding corrupt bytes returns an error and never panics. It allocates no more memory than the size of the input.
+//! 2. A slot that was cut or skipped has no row in `SLOTS` or `TAIL`. The last decided slot always has one in `CHAIN`.
+//! 3. Decoding corrupt bytes returns an error and never panics. It allocates no more memory than the size of the input.
+
+mod outcomes;
 
 use std::collections::BTreeSet;
 
@@ -52,6 +56,7 @@ const ORDERED: u8 = 1;
 
 const MESSAGE: u8 = 0;
 const EPOCH: u8 = 1;
+const OUTCOMES: u8 = 2;
 
 const TEXT: u8 = 0;
 const BYTES: u8 = 1;
@@ -64,7 +69,13 @@ pub(crate) struct HistoryState {
     pub(super) promised: Option<Ballot>,
     /// The last slot decided.
     pub(crate) decided: u64,
-    /// The epoch in force after that slot.
+    /// Set while the records may lack versions of the slots up to that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lacks: Option<u64>,
+    /// No slot of outcomes up to this one is left. The next cut begins here, and need not pass over deleted rows.
+    #[serde(default)]
+    pub(super) cut: u64,
+    /// The epoch in force after the last decided slot.
     pub(super) epoch: Option<Epoch>,
     /// The last slot delivered.
     pub(super) slot: u64,
@@ -141,6 +152,10 @@ pub(crate) fn slot_row(batch: &Batch, accepted: Option<Ballot>) -> Vec<u8> {
                 write_number(&mut row, epoch.voters.len() as u64);
                 epoch.voters.iter().for_each(|voter| row.extend_from_slice(voter.0.as_bytes()));
             }
+            Entry::Outcomes(outcomes) => {
+                row.push(OUTCOMES);
+                outcomes::write(&mut row, outcomes);
+            }
         }
     }
     if let Some(ballot) = accepted {
@@ -183,6 +198,7 @@ fn read_batch(rest: &mut Rest<'_>) -> Result<Batch, Error> {
     let entries = (0..rest.number()?).map(|_| match rest.array()? {
         [MESSAGE] => Ok(Entry::Message(read_message(rest)?)),
         [EPOCH] => Ok(Entry::Epoch(read_epoch(rest)?)),
+        [OUTCOMES] => Ok(Entry::Outcomes(outcomes::read(rest)?)),
         [_] => Err(damaged("a log slot contains an entry of an unknown type")),
     });
     Ok(Batch::of(entries.collect::<Result<_, Error>>()?))

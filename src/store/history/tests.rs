@@ -1,3 +1,5 @@
+mod tail;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::history::disk::{HistoryChange, Order};
@@ -16,13 +18,6 @@ use crate::view::Memtables;
 /// So few origins that random steps often meet.
 const ORIGINS: u8 = 3;
 
-impl Store {
-    /// A history that the node belongs or belonged to.
-    fn history_of(&self, id: Uuid) -> Result<Option<History>, StoreError> {
-        reading(|| History::open(self.shared.view()?, id))
-    }
-}
-
 impl History {
     /// How the history began; `None` before the node belongs to any.
     pub(crate) fn founding(&self) -> Option<Founding> {
@@ -31,7 +26,7 @@ impl History {
 }
 
 fn founding(n: u8) -> Founding {
-    Founding { id: Uuid::from_u128(u128::from(n)), founder: node(n), others: [None; 2] }
+    Founding { id: Uuid::from_u128(u128::from(n)), founder: node(n), others: [None; 2], descent: None, began_empty: false }
 }
 
 fn id(origin: u8, channel: Channel, sequence: u64) -> MessageId {
@@ -93,6 +88,14 @@ enum Step {
     },
     /// Decides what was accepted for the next slot, if anything was.
     DecideAccepted,
+    /// Accepts that many outcomes for a slot ahead.
+    AcceptOutcomes(u64, usize),
+    DecideOutcomes(usize),
+    /// Skips that many slots.
+    Skip(u64),
+    Cut(u64),
+    Lack(u64),
+    CaughtUp(u64),
     DeliverCausal {
         origin: u8,
         word: u8,
@@ -121,6 +124,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         4 => (prop::collection::vec((origin(), any::<bool>(), 0..3u8), 0..4), any::<bool>())
             .prop_map(|(messages, epoch)| Step::Decide { messages, epoch }),
         3 => Just(Step::DecideAccepted),
+        2 => (0..3u64, 0..3usize).prop_map(|(ahead, count)| Step::AcceptOutcomes(ahead, count)),
+        3 => (0..3usize).prop_map(Step::DecideOutcomes),
+        1 => (1..3u64).prop_map(Step::Skip),
+        2 => (0..9u64).prop_map(Step::Cut),
+        1 => (0..4u64).prop_map(Step::Lack),
+        1 => (0..4u64).prop_map(Step::CaughtUp),
         4 => (origin(), 0..3u8).prop_map(|(origin, word)| Step::DeliverCausal { origin, word }),
         5 => Just(Step::DeliverSlot),
         1 => (1..4u8).prop_map(Step::Join),
@@ -191,6 +200,17 @@ fn changes_after(model: &MemoryHistory, step: &Step) -> Vec<HistoryChange> {
             }
             vec![HistoryChange::Decide(before.decided + 1, accepted.batch.clone(), before.epoch.unwrap_or_else(epoch))]
         }
+        Step::AcceptOutcomes(ahead, count) => {
+            let accepted = Accepted { ballot: Ballot { round: 4, node: node(2) }, batch: tail::verdicts(*count) };
+            vec![HistoryChange::Accept(before.decided + 1 + ahead, accepted)]
+        }
+        Step::DecideOutcomes(count) => {
+            vec![HistoryChange::Decide(before.decided + 1, tail::verdicts(*count), before.epoch.unwrap_or_else(epoch))]
+        }
+        Step::Skip(count) => vec![HistoryChange::Skip(before.decided + count)],
+        Step::Cut(slot) => vec![HistoryChange::Cut(*slot)],
+        Step::Lack(slot) => vec![HistoryChange::Lack(*slot)],
+        Step::CaughtUp(slot) => vec![HistoryChange::CaughtUp(*slot)],
         Step::DeliverCausal { origin, word } => {
             let last = before.causal.iter().find(|message| message.id.origin == node(*origin)).map_or(0, |message| message.id.sequence);
             vec![deliver(before.index + 1, None, message(id(*origin, Channel::Causal, last + 1), *word))]
@@ -218,14 +238,17 @@ fn changes_after(model: &MemoryHistory, step: &Step) -> Vec<HistoryChange> {
 fn check(history: Option<History>, model: &MemoryHistory) {
     let Some(history) = history else { return assert_eq!(*model, MemoryHistory::default()) };
     assert_eq!(history.remembered().unwrap(), model.remembered().unwrap());
+    assert_eq!(history.tail().unwrap(), model.tail().unwrap());
     let slots = model.slots(0, usize::MAX).unwrap();
     for (from, limit) in [(0, usize::MAX), (1, 2), (2, 1), (9, 9)] {
         assert_eq!(history.slots(from, limit).unwrap(), model.slots(from, limit).unwrap());
         assert_eq!(history.places(from, limit).unwrap(), model.places(from, limit).unwrap());
     }
-    for slot in 0..6 {
+    for slot in 0..12 {
         assert_eq!(link(&history.view, history.id, slot).unwrap(), model.link(slot).unwrap());
-        assert_eq!(history.ballot(slot).unwrap(), model.ballot(slot).unwrap());
+        // The ballot is deleted with its slot.
+        let is_here = slots.iter().any(|(number, _)| *number == slot);
+        assert_eq!(history.ballot(slot).unwrap(), model.ballot(slot).unwrap().filter(|_| is_here));
         assert_eq!(history.first_index_after(slot).unwrap(), model.first_index_after(slot).unwrap());
     }
     for origin in 1..=ORIGINS {
@@ -336,7 +359,8 @@ proptest! {
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..3u8), 0..4),
     ) {
         let voters = Epoch { number: 2, voters: BTreeSet::from([node(1), node(2)]) };
-        let entries = vec![Entry::Message(ordered(1, 1)), Entry::Epoch(voters), Entry::Message(message(ordered(2, 1).id, 0))];
+        let mut entries = vec![Entry::Message(ordered(1, 1)), Entry::Epoch(voters), Entry::Message(message(ordered(2, 1).id, 0))];
+        entries.extend(tail::verdicts(5).entries.iter().cloned());
         let mut row = rows::slot_row(&Batch::of(entries), Some(Ballot { round: 300, node: node(1) }));
         for (at, byte, how) in &damage {
             let at = at.index(row.len());
@@ -503,8 +527,12 @@ async fn a_view_stays_as_it_was_while_the_history_goes_on() {
 #[tokio::test]
 async fn records_and_history_of_one_persist_are_durable_together_or_not_at_all() {
     let record = written(&Record::default(), 1, 5, content(b"a", None));
-    let gaps =
-        [vec![HistoryChange::Decide(2, batch([]), epoch())], vec![deliver(2, None, causal(1, 1))], vec![deliver(1, None, causal(1, 2))]];
+    let gaps = [
+        vec![HistoryChange::Skip(0)],
+        vec![HistoryChange::Decide(2, batch([]), epoch())],
+        vec![deliver(2, None, causal(1, 1))],
+        vec![deliver(1, None, causal(1, 2))],
+    ];
     for gap in gaps {
         let dir = tempfile::tempdir().unwrap();
         let (store, writer) = Store::open(dir.path(), options()).unwrap();

@@ -8,9 +8,9 @@
 //!    Files are named by their hash, so the pending unlink would otherwise delete the new file.
 //! 3. If garbage collection skipped a payload only because of a pin, the store's writer checks the payload again when
 //!    its last pin is dropped.
-//! 4. The bytes of a small upload are held here, in memory, until the record that refers to them is written. This puts
-//!    the bytes and the record into one commit. If no record is written, the bytes are discarded when the last pin is
-//!    dropped.
+//! 4. The bytes of a small upload are held here, in memory, until a record or a stored pin refers to them. This puts
+//!    the bytes and the reference into one commit. Without such a reference, the bytes are discarded when the last pin
+//!    is dropped.
 //!
 //! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
 
@@ -114,6 +114,10 @@ impl Pins {
 
     pub(crate) fn is_pinned(&self, hash: ContentHash) -> bool {
         self.state.lock().counts.contains_key(&hash)
+    }
+
+    pub(crate) fn is_condemned(&self, hash: ContentHash) -> bool {
+        self.state.lock().condemned.contains(&hash)
     }
 
     /// Notes that a record claims the payload.

@@ -67,7 +67,7 @@ pub(crate) fn state_of(row: &[u8]) -> Result<u64, Error> {
     Ok(u64::from_be_bytes(Rest(row).array()?))
 }
 
-fn write_version(bytes: &mut Vec<u8>, version: &Version) {
+pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
     let payload = version.content.payload();
     let usual = version.clock.iter().any(|entry| entry == (version.origin, version.stamp));
     let object = payload.and_then(|payload| payload.object.as_deref());
@@ -163,11 +163,11 @@ impl<'row> Rest<'row> {
         Ok(NodeId(Uuid::from_bytes(self.array()?)))
     }
 
-    fn stamp(&mut self) -> Result<Stamp, Error> {
+    pub(crate) fn stamp(&mut self) -> Result<Stamp, Error> {
         Ok(Stamp(u64::from_be_bytes(self.array()?)))
     }
 
-    fn version(&mut self) -> Result<Version, Error> {
+    pub(crate) fn version(&mut self) -> Result<Version, Error> {
         let (stamp, origin, [flags]) = (self.stamp()?, self.node()?, self.array()?);
         let mut clock = VectorClock::default();
         if flags & ODD_CLOCK == 0 {

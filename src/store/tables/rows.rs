@@ -8,7 +8,8 @@
 //! it out of date.
 //!
 //! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. The
-//!    record's payloads stay on disk, so they need not be fetched again.
+//!    record's payloads stay on disk, so they need not be fetched again. The node counts as incomplete until it has
+//!    caught up ([`crate::history::mark_incomplete`]).
 //! 2. The indexes are then rebuilt from the remaining rows.
 //! 3. The check runs on several threads. Each record is checked by exactly one of them, so their combined summary
 //!    equals the summary of a single pass.
@@ -155,12 +156,13 @@ pub(crate) fn remake(database: &Database) -> Result<Usage, Error> {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::{Content, ContentHash, Record, Store as _};
+    use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
+    use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, Store as _};
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::fixture::{CLUSTER, Fixture, blob, content, copy_dir, noise, options, write};
+    use crate::fixture::{CLUSTER, Fixture, blob, content, copy_dir, node, noise, options, write};
     use crate::{ListQuery, Order, PayloadReader, Store, Which};
 
     #[test]
@@ -249,6 +251,20 @@ mod tests {
         fixture.persist(&[(blob(1), &write(&records[1], 1, 500, Content::Tombstone))]).await;
         fixture.drain().await;
         assert_eq!(fixture.bytes(ContentHash::of(&bytes(1))), None);
+    }
+
+    #[tokio::test]
+    async fn the_removal_of_a_damaged_row_marks_the_records_as_incomplete_for_good() {
+        let (fixture, _) = blobs().await;
+        let founding = Founding { id: Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: true };
+        let history = vec![HistoryChange::Join(founding), HistoryChange::Skip(7)];
+        fixture.store.persist(Persist { history, ..Persist::default() }).await.await.unwrap().unwrap();
+        assert_eq!(fixture.after_a_crash().store.remembered().unwrap().lacks, None);
+        spoil(&fixture, 1, |key, _| (key, b"nothing that could be read".to_vec()));
+        assert!(fixture.store.count(ItemHasher::new(CLUSTER).sketch()).is_err(), "no core starts without the record");
+        assert_eq!(fixture.after_a_crash().after_a_crash().store.remembered().unwrap().lacks, Some(7));
+        fixture.store.reopen().await.unwrap();
+        assert_eq!(fixture.store.remembered().unwrap().lacks, Some(7));
     }
 
     /// Checks that what a store returns for a blob and its bytes is right. It may also return nothing, or an error.

@@ -96,10 +96,12 @@ impl Memtable {
 
     /// Puts all rows into the tables, in the order of their keys, so that thousands of rows share the pages visited.
     pub(crate) fn put_into(&self, transaction: &WriteTransaction) -> Result<(), Error> {
-        for (number, rows) in (0..).zip(&self.tables).filter(|(_, rows)| !rows.is_empty()) {
-            tables::put(number, transaction, &mut newest(rows.iter(), u64::MAX))?;
-        }
-        Ok(())
+        self.tables().try_for_each(|(number, mut rows)| tables::put(number, transaction, &mut rows))
+    }
+
+    /// The newest rows of each table that has any, with the number of the table.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (u8, impl Iterator<Item = Row>)> {
+        (0..).zip(&self.tables).filter(|(_, rows)| !rows.is_empty()).map(|(number, rows)| (number, newest(rows.iter(), u64::MAX)))
     }
 }
 

@@ -9,8 +9,8 @@
 //! 2. A record claims the payloads of its live versions. After an overwrite, it also claims the old payload until the
 //!    new payload has arrived on this node. A delete releases the old payload immediately.
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
-//! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. A conditional write
-//!    that this node has proposed claims its payload until the write is decided.
+//! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. The pins of
+//!    undecided writes are stored ([`pinning`]).
 //! 5. A corrupt copy is removed. If a live version refers to the payload, the payload becomes missing and is fetched
 //!    again. Claims for superseded versions are dropped.
 //! 6. The usage counters match the tables after every commit.
@@ -23,11 +23,11 @@
 mod eviction;
 mod keeping;
 mod offloading;
+mod pinning;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::{ContentHash, Persist, Record, Version};
@@ -129,6 +129,7 @@ impl<'pins> Batch<'pins> {
         for change in &persist.records {
             self.record(change.key, &change.record, change.state.0)?;
         }
+        persist.pins.iter().try_for_each(|change| self.change_pin(*change))?;
         persist.keeping.iter().try_for_each(|(hash, change)| self.change_keeping(*hash, *change))?;
         if let Some(layout) = &persist.layout {
             self.note(tables::LAYOUT, &tables::to_json(&[], layout)?);
@@ -146,20 +147,11 @@ impl<'pins> Batch<'pins> {
             self.note(tables::CONTACTS, &tables::to_json(&[], contacts)?);
         }
         for change in &persist.history {
-            if let HistoryChange::Keep(message) = change
-                && let Some(hash) = message.proposed_payload()
-            {
-                self.unmark_cache(hash)?;
-            }
             let history = match &mut self.history {
                 Some(history) => history,
                 None => self.history.insert(Changing::current(&self.rows)?),
             };
             history.apply(&mut self.rows, change)?;
-            self.candidates.extend(history.released.drain(..));
-        }
-        for (subject, decision) in &persist.decisions {
-            self.rows.insert(tables::DECISIONS, &tables::subject_bytes(*subject), tables::to_json(&[], decision)?.as_slice());
         }
         Ok(())
     }
@@ -283,7 +275,7 @@ impl<'pins> Batch<'pins> {
             }
             None => {
                 self.rows.remove(tables::MISSING, &hash.0);
-                self.outcome.resolved.push(hash);
+                self.stop_awaiting(hash)?;
                 self.forget_damage(hash)?;
             }
         }
@@ -316,11 +308,6 @@ impl<'pins> Batch<'pins> {
     fn is_claimed(&self, hash: ContentHash) -> Result<bool, Error> {
         let (first, last) = tables::owners_of(hash);
         Ok(self.rows.range(tables::OWNERS, &first..=&last)?.next().transpose()?.is_some())
-    }
-
-    fn is_proposed(&self, hash: ContentHash) -> Result<bool, Error> {
-        let (first, last) = tables::proposals_of(hash);
-        Ok(self.rows.range(tables::PROPOSED, &first..=&last)?.next().transpose()?.is_some())
     }
 
     fn named_size(&self, key: &KeyBytes, hash: ContentHash) -> Result<u64, Error> {
@@ -424,7 +411,7 @@ impl<'pins> Batch<'pins> {
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
         for hash in std::mem::take(&mut self.candidates) {
             let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { continue };
-            if self.is_claimed(hash)? || self.is_proposed(hash)? {
+            if self.is_claimed(hash)? || self.rows.is_pinned(hash)? {
                 continue;
             }
             if self.keep_covered(hash)? || !self.pins.condemn(hash) {

@@ -296,6 +296,11 @@ impl Node {
         self.read("/-/placement").json()[name].take()
     }
 
+    /// The ids of the nodes that it regards as voters.
+    pub fn voters(&self) -> Vec<String> {
+        serde_json::from_value(self.status()["epoch"]["voters"].take()).unwrap()
+    }
+
     /// The root of its record set.
     pub fn root(&self) -> String {
         self.status()["root"].as_str().unwrap().to_owned()
@@ -362,6 +367,15 @@ impl Network {
     /// The same, and the first node founds a message history.
     pub fn founded(count: usize) -> Self {
         Self::begun(count, &["--found"])
+    }
+
+    /// The same, and waits until every node votes.
+    pub fn voting(count: usize) -> Self {
+        let network = Self::founded(count);
+        eventually("all nodes vote", || {
+            network.nodes.iter().all(|node| node.voters().len() == count && node.get("/readyz?strong").status == 200)
+        });
+        network
     }
 
     fn begun(count: usize, flags: &[&str]) -> Self {

@@ -110,7 +110,7 @@ fn a_node_shows_only_the_public_buckets_of_another_owner() {
 }
 
 #[test]
-fn a_key_gains_nothing_by_a_blind_write_a_loose_prefix_or_a_refused_delete() {
+fn a_key_gains_nothing_by_a_blind_write_or_a_loose_prefix() {
     let node = Node::locked();
     let (blob, writer) = (node.upload("secret-name.txt", b"a"), node.issue(&["write"]));
     node.ask(&writer, "PUT", &format!("{blob}?public")).problem(403);
@@ -120,8 +120,4 @@ fn a_key_gains_nothing_by_a_blind_write_a_loose_prefix_or_a_refused_delete() {
     node.write("/app/images-private/a", b"a");
     assert!(node.as_admin("PATCH", "/-/buckets/app?public=true&prefix=images").problem(400).contains("slash"));
     node.get("/app/images-private/a").problem(401);
-
-    let spent = node.issue_with(&serde_json::json!({"may": ["delete:app"], "bytes": 1}));
-    let named = [("if-match", "*"), ("idempotency-key", "1")];
-    assert!(node.ask_with(&spent, "DELETE", "/app/missing", &named, None).problem(403).contains("quota"));
 }

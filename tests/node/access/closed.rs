@@ -2,6 +2,7 @@
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, alive, eventually, node_command, send};
+use gossip_cdn_protocol::wire::VERSION;
 use serde_json::json;
 
 /// Runs a command of the command line at a node. Returns what it prints.
@@ -54,7 +55,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
     eventually("they know each other", || alive(&founder) == 2);
     let (late, stranger) = (join(&printed), Voice::new([44; 32]));
     let say = |kind: &str, body: serde_json::Value| {
-        let message = json!({"v": 2, "c": "gossip-cdn", "n": stranger.id, "i": 1, "b": body}).to_string();
+        let message = json!({"v": VERSION, "c": "gossip-cdn", "n": stranger.id, "i": 1, "b": body}).to_string();
         send("POST", &format!("{}/gossip/{kind}", stranger.to(&member)), &[("content-type", "application/json")], Some(message.as_bytes()))
     };
     let claim = json!({"id": stranger.id, "address": "http://127.0.0.1:9", "incarnation": 1, "state": "alive", "key": stranger.public});

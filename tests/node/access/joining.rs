@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use gossip_cdn_cluster::overtime::Running;
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Node, ROOT, Start, alive, eventually, refusal, root_key_variables, send};
+use gossip_cdn_protocol::wire::VERSION;
 use serde_json::json;
 
 use super::locking::{logs, with_root_key};
@@ -77,7 +78,7 @@ fn a_wrong_key_is_explained_and_logged_and_guessing_is_limited() {
 
     let attacker = Voice::new([33; 32]).to(&founder);
     let post = |route: &str, body: &serde_json::Value| {
-        let message = json!({"v": 2, "c": "gossip-cdn", "i": 0, "b": body}).to_string();
+        let message = json!({"v": VERSION, "c": "gossip-cdn", "i": 0, "b": body}).to_string();
         send("POST", &format!("{attacker}/gossip/{route}"), &[("content-type", "application/json")], Some(message.as_bytes()))
     };
     // The base point of ristretto255 (RFC 9496, appendix A.1).

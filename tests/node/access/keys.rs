@@ -5,6 +5,7 @@ use std::process::Command;
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Events, Node, eventually, key_id, node_command, send};
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment};
+use gossip_cdn_protocol::wire::VERSION;
 use gossip_cdn_protocol::{Member, MemberState, NodeId};
 use serde_json::{Value, json};
 
@@ -205,7 +206,7 @@ fn enter(node: &Node, credentials: &Credentials) -> String {
 }
 
 fn call(base: &str, kind: &str, body: &Value) -> Value {
-    let message = json!({"v": 2, "c": "gossip-cdn", "i": 1, "b": body}).to_string();
+    let message = json!({"v": VERSION, "c": "gossip-cdn", "i": 1, "b": body}).to_string();
     let answer = send("POST", &format!("{base}/gossip/{kind}"), &[("content-type", "application/json")], Some(message.as_bytes()));
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.json()["b"].take()

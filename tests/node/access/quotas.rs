@@ -120,6 +120,7 @@ fn a_key_pays_for_the_record_of_every_write() {
     let (jpeg, long) = (("content-type", "image/jpeg"), "x".repeat(1000));
     assert_eq!([(); 2].map(|()| cost("PUT", "/-/buckets/app", &[], "")), [(201, 512 + 3), (200, 0)]);
     assert_eq!(cost("PUT", &format!("/app/{long}"), &[jpeg, ("expires", &long)], ""), (201, 512 + 10 + 1000 + 7 + 1000));
+    assert_eq!(cost("PUT", &format!("/app/{long}"), &[jpeg, ("if-none-match", "*")], "x"), (412, 0));
     assert_eq!(cost("POST", "/messages", &[jpeg], ""), (202, 512 + 10));
     let file = "--b\r\nContent-Disposition: form-data; name=f; filename=a\r\nContent-Type: image/jpeg\r\n\r\nx\r\n";
     let form =
@@ -159,6 +160,6 @@ fn the_create_right_neither_replaces_nor_deletes() {
     assert_eq!(created(16, racing), 1);
     let mut answers = answers.into_inner().unwrap();
     answers.sort_unstable();
-    assert!(answers[1..].iter().all(|(status, _)| [403, 503].contains(status)), "{answers:?}");
+    assert!(answers[1..].iter().all(|(status, _)| *status == 403), "{answers:?}");
     assert_eq!(node.read("/app/bb").body.len(), answers[0].1);
 }

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Network, Node, alive, eventually, send};
+use gossip_cdn_protocol::wire::VERSION;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -11,7 +12,7 @@ use uuid::Uuid;
 static STRANGER: LazyLock<Voice> = LazyLock::new(|| Voice::new([66; 32]));
 
 fn say(node: &Node, kind: &str, body: &Value) -> u16 {
-    let message = json!({"v": 2, "c": "gossip-cdn", "n": STRANGER.id, "i": 1, "b": body}).to_string();
+    let message = json!({"v": VERSION, "c": "gossip-cdn", "n": STRANGER.id, "i": 1, "b": body}).to_string();
     send("POST", &format!("{}/gossip/{kind}", STRANGER.to(node)), &[("content-type", "application/json")], Some(message.as_bytes())).status
 }
 

@@ -406,8 +406,9 @@ fn holders_members_status_and_doctor_show_the_network() {
         assert_eq!(seen["members"].as_array().unwrap().len(), 2);
     }
 
+    eventually("it has caught up", || a.get("/readyz").status == 200);
     let healthy = run(at(a), &["doctor"]).expect(0);
-    for check in ["node", "clock", "ready", "version", "disk", "members", "bootstrap"] {
+    for check in ["node", "clock", "ready", "version", "disk", "lost", "members", "bootstrap"] {
         assert!(healthy.lines().iter().any(|line| line.starts_with("fine") && line.contains(check)), "{check} in {}", healthy.text());
     }
 }
@@ -428,7 +429,7 @@ fn doctor_names_a_remedy_for_what_is_wrong() {
         assert_eq!(found["remedy"].is_null(), is_fine, "{found}");
         found["verdict"].as_str().unwrap().to_owned()
     };
-    let expected = [("members", "warning"), ("bootstrap", "warning"), ("messages", "fault")];
+    let expected = [("members", "warning"), ("bootstrap", "warning"), ("consensus", "fault")];
     eventually("a dead member is worth a warning, and messages that wait for it a fault", || {
         findings(at(&network.nodes[0]), 1).is_some_and(|json| expected.iter().all(|(check, found)| verdict(&json, check) == *found))
     });

@@ -1,6 +1,6 @@
 //! Tests the commands that manage buckets and upload folders to them.
 
-use gossip_cdn_cluster::Node;
+use gossip_cdn_cluster::{Network, Node, alive, eventually};
 
 use crate::access::closed::{ELSEWHERE, failure, run};
 use crate::commands::cli::{at, run_with};
@@ -68,4 +68,44 @@ fn buckets_are_made_listed_and_removed() {
     assert_eq!([bucket("rm files/a -r"), bucket("rm files/c"), bucket("ls files -r")].concat(), ["ab"]);
     assert!([bucket("rm files -r"), bucket("ls")].concat().is_empty());
     assert!(failure(&node, &["bucket", "public", "files"]).contains("no bucket"));
+}
+
+#[test]
+fn the_consistency_of_a_bucket_is_chosen_shown_and_changed() {
+    let node = Node::alone();
+    let bucket = |line: &str, code| run_with(at(&node), &[], &Vec::from_iter(format!("bucket {line}").split(' '))).expect(code);
+    bucket("make logs --consistency eventual", 0);
+    bucket("make files", 0);
+    assert_eq!([bucket("consistency logs", 0).text(), bucket("consistency files", 0).text()], ["eventual\n", "strong\n"]);
+    assert_eq!(Vec::from_iter(bucket("ls", 0).lines().iter().map(|line| line.contains("eventual"))), [false, true]);
+    assert!(bucket("make files --consistency eventual", 4).said.contains("bucket consistency files eventual"));
+    assert_eq!(bucket("consistency logs strong", 0).text(), "strong\n");
+    node.put("/files/a", b"a");
+    assert_eq!(bucket("consistency files eventual", 0).text(), "eventual\n");
+    bucket("consistency files strong", 4);
+    bucket("consistency files fast", 2);
+}
+
+#[test]
+fn without_a_majority_a_change_is_undecided_or_refused_and_an_eventual_bucket_works() {
+    let (mut network, folder) = (Network::voting(3), tempfile::tempdir().unwrap());
+    let (url, path) = (at(&network.nodes[0]).to_owned(), folder.path().to_str().unwrap());
+    let command = |arguments: &[&str], code| run_with(&url, &[], arguments).expect(code);
+    std::fs::write(folder.path().join("a.txt"), "a").unwrap();
+    command(&["bucket", "make", "logs", "--consistency", "eventual"], 0);
+    command(&["put", path, "--to", "site", "--public"], 0);
+
+    let absent = at(&network.nodes[2]).to_owned();
+    network.nodes.pop();
+    eventually("the node is missed", || alive(&network.nodes[0]) == 2);
+    assert!(command(&["bucket", "private", "site"], 0).said.contains(&absent), "the bucket is still public there");
+
+    // A stopped process does not refuse connections, so the first node notices nothing for a while.
+    network.nodes[1].server.signal("STOP");
+    assert!(command(&["bucket", "rm", "site/a.txt"], 6).said.contains("may still take effect"));
+    network.nodes.pop();
+    eventually("it misses the others", || alive(&network.nodes[0]) == 1);
+    assert!(command(&["bucket", "rm", "site/a.txt"], 1).said.contains("majority"));
+    command(&["put", path, "--to", "logs"], 0);
+    assert!(command(&["bucket", "ls", "logs"], 0).text().contains("a.txt"));
 }

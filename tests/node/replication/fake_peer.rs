@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
+use gossip_cdn_protocol::wire::VERSION;
 use gossip_cdn_protocol::{ContentHash, NodeId};
 use serde_json::{Value, json};
 
@@ -80,7 +81,7 @@ impl FakePeer {
 }
 
 fn envelope(sender: NodeId, body: &Value) -> Value {
-    json!({"v": 2, "c": "gossip-cdn", "n": sender, "i": 1, "b": body})
+    json!({"v": VERSION, "c": "gossip-cdn", "n": sender, "i": 1, "b": body})
 }
 
 fn record(origin: NodeId, hash: ContentHash, size: usize) -> Value {
@@ -200,13 +201,13 @@ fn junk_in_an_answer_is_counted_and_changes_nothing() {
     eventually("it is exchanged with", || {
         node.get("/network").json()["exchanges"].as_array().is_some_and(|exchanges| !exchanges.is_empty())
     });
-    for junk in ["not json", "{}", r#"{"v":2,"c":"gossip-cdn","n":"x","i":1,"b":{}}"#] {
+    for junk in ["not json", "{}", &json!({"v": VERSION, "c": "gossip-cdn", "n": "x", "i": 1, "b": {}}).to_string()] {
         let before = counted(&node, "malformed");
         fake.behave(Manners { exchange: Some(junk.into()), ..Manners::default() });
         fake.meet(&node);
         eventually("the junk is counted", || counted(&node, "malformed") > before);
     }
-    let elsewhere = json!({"v": 2, "c": "elsewhere", "n": fake.id, "i": 1, "b": {"r": format!("{}.9", "1".repeat(32)), "m": 0}});
+    let elsewhere = json!({"v": VERSION, "c": "elsewhere", "n": fake.id, "i": 1, "b": {"r": format!("{}.9", "1".repeat(32)), "m": 0}});
     fake.behave(Manners { exchange: Some(elsewhere.to_string()), ..Manners::default() });
     eventually("the foreign answer is counted", || counted(&node, "foreign") > 0);
     assert_eq!(node.root(), root);

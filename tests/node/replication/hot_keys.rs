@@ -114,10 +114,11 @@ fn a_slow_download_outlives_an_overwrite_at_a_keeper_and_at_a_node_that_relays()
 
 #[test]
 fn a_reader_whose_version_is_gone_gets_the_new_one_with_its_own_headers_and_conditions() {
-    let mut network = Network::placed(1, &[1 << 50, MIB]);
+    // The first version fits only the holder. The third node completes the majority while the holder is frozen.
+    let mut network = Network::placed(1, &[1 << 50, MIB, MIB]);
     assert_eq!(network.nodes[0].put(KEY, &noise(2 << 20, 1)).status, 201);
     network.converge();
-    let [holder, reader] = &mut network.nodes[..] else { panic!("there are two nodes") };
+    let [holder, reader, _] = &mut network.nodes[..] else { panic!("there are three nodes") };
     let (reader, old_tag) = (&*reader, holder.head(KEY).header("etag").to_owned());
     // The readers wait for the frozen holder until their version is overwritten.
     holder.server.signal("STOP");

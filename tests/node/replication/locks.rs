@@ -17,14 +17,6 @@ fn rounds(usual: usize) -> usize {
     std::env::var("ROUNDS").map_or(usual, |rounds| rounds.parse().unwrap())
 }
 
-fn voters() -> Network {
-    let network = Network::founded(3);
-    eventually("all vote", || {
-        network.nodes.iter().all(|node| node.status()["epoch"]["voters"].as_array().is_some_and(|all| all.len() == 3))
-    });
-    network
-}
-
 fn path(number: usize) -> String {
     format!("/blobs/{number:08x}-0000-4000-8000-000000000000")
 }
@@ -52,7 +44,7 @@ fn insist(nodes: &[Node], first: usize, method: &str, path: &str, condition: (&s
 
 #[test]
 fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() {
-    let (mut network, keys) = (voters(), rounds(6));
+    let (mut network, keys) = (Network::voting(3), rounds(6));
     let statuses = clients(32, |client| {
         let create = |key| {
             if (client, key) == (0, keys / 2) {
@@ -76,7 +68,7 @@ fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() 
 
 #[test]
 fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
-    let (network, taken, is_held) = (voters(), AtomicUsize::new(0), AtomicBool::new(false));
+    let (network, taken, is_held) = (Network::voting(3), AtomicUsize::new(0), AtomicBool::new(false));
     clients(8, |client| {
         for turn in (client..).take_while(|_| taken.load(SeqCst) < rounds(10)) {
             let name = format!("{client} {turn}");
@@ -99,14 +91,20 @@ fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
 }
 
 #[test]
-fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_outlives_a_restart() {
-    let mut network = voters();
+fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repeated_after_a_restart() {
+    let mut network = Network::voting(3);
     let payloads = [noise(10, 1), noise(300_000, 2)];
-    assert_eq!(network.nodes[0].put_with(&path(9), &[ONLY_NEW], b"with a majority").status, 201);
+    for kept in [7, 9] {
+        assert_eq!(network.nodes[0].put_with(&path(kept), &[ONLY_NEW], b"with a majority").status, 201);
+    }
     // A stopped process does not refuse connections, so the first node notices nothing for a while.
     network.nodes[1..].iter().for_each(|node| node.server.signal("STOP"));
     let node = &network.nodes[0];
-    clients(2, |number| node.put_with(&path(number), &[ONLY_NEW], &payloads[number]).problem(504));
+    // An upload is never submitted without its second copy. A delete has no bytes, so it is.
+    clients(3, |number| match payloads.get(number) {
+        Some(payload) => node.put_with(&path(number), &[ONLY_NEW], payload).problem(503),
+        None => send("DELETE", &node.url(&path(7)), &[("if-match", "*"), ("idempotency-key", "undecided")], None).problem(504),
+    });
     assert_eq!(node.get("/messages?status=pending").json()["messages"], serde_json::json!([]));
     network.nodes[1..].iter_mut().for_each(|node| node.server.kill());
     let node = &network.nodes[0];
@@ -117,10 +115,10 @@ fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_outlives_a_
 
     network.nodes[0].server.kill();
     network.nodes.iter_mut().for_each(Node::restart);
-    for (number, payload) in payloads.iter().enumerate() {
-        eventually("the write succeeds after all", || network.nodes[1].get(&path(number)).body == *payload);
+    assert_eq!(insist(&network.nodes, 1, "DELETE", &path(7), ("if-match", "*"), "undecided").status, 204);
+    for refused in [&path(0), &path(1), PATH] {
+        assert_eq!(insist(&network.nodes, 0, "PUT", refused, ONLY_NEW, "free").status, 201);
     }
-    assert_eq!(insist(&network.nodes, 0, "PUT", PATH, ONLY_NEW, "free").status, 201);
     assert_eq!(network.nodes[0].get(&path(9)).status, 200);
 }
 
@@ -142,13 +140,13 @@ fn a_repeated_request_gets_its_first_answer_also_after_a_restart() {
 }
 
 #[test]
-fn clients_can_neither_send_nor_read_the_messages_of_conditional_writes() {
+fn conditional_writes_are_no_messages_and_leave_no_gap_between_them() {
     let node = Node::alone();
     assert_eq!(node.put_with(PATH, &[ONLY_NEW], b"secret").status, 201);
     node.post_with("/messages?channel=ordered", &[("content-type", INTERNAL_MEDIA_TYPE)], b"{}").problem(400);
-    assert_eq!(node.post_with("/messages?channel=ordered", &[], b"public").json()["sequence"], 2);
-    node.get(&format!("/messages/o1.{}", node.id())).problem(404);
+    assert_eq!(node.post_with("/messages?channel=ordered", &[], b"public").json()["sequence"], 1);
     assert_eq!(node.get("/messages").json()["messages"][0]["body"], "public");
+    assert_eq!(node.status()["history"]["messages"], 1);
     assert_eq!(Events::open(&node.server, "/messages/stream?after=0", None).next("message").1["body"], "public");
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use gossip_cdn_cluster::{Answer, Node, alive, eventually, noise, send};
+use gossip_cdn_cluster::{Answer, Node, eventually, noise, send};
 
 /// Half of the round trip between distant nodes.
 const DELAY: Duration = Duration::from_millis(25);
@@ -101,16 +101,18 @@ fn concurrent_overwrites_of_one_key_all_succeed() {
     concurrently(96, |n| assert_eq!(s3(&nodes[usize::from(n % 4 == 0)], "PUT", "hot", &[], &noise(100 << 10, n + 1)).status, 200));
 }
 
-#[test]
-fn every_kind_of_write_gets_503_while_the_only_live_peer_cannot_store_it() {
+/// Sends a plain upload, a conditional one, a copy, a completion and a repeated completion to a bucket of that mode, while
+/// the only other node cannot store their bytes.
+fn write_beside_a_full_peer(mode: &str, expected: [u16; 5]) {
     // While the network keeps all copies, a node does not tell the others that it is full.
     let (node, mut full) = (Node::start(&[&FLAGS[..], &["--copies", "all"]].concat()), Node::start(&["--no-bootstrap", "--space", "1000"]));
+    assert_eq!(node.put(&format!("/-/buckets/photos?consistency={mode}"), b"").json()["consistency"], mode);
     let bytes = noise(200_000, 1);
     let [earlier, new] = ["earlier", "new"].map(|key| upload_part(&node, key, &bytes));
     let complete = |(target, parts): &(String, String)| s3(&node, "POST", target, &[], parts.as_bytes());
     assert_eq!(complete(&earlier).status, 200, "a node that is alone does not wait");
     node.introduce(&full);
-    eventually("the nodes have met", || alive(&node) == 2);
+    eventually("both vote", || node.voters().len() == 2 && node.get("/readyz?strong").status == 200);
     let writes: [&(dyn Fn() -> Answer + Sync); 5] = [
         &|| s3(&node, "PUT", "plain", &[], &bytes),
         &|| s3(&node, "PUT", "conditional", &[("if-none-match", "*")], &bytes),
@@ -119,9 +121,20 @@ fn every_kind_of_write_gets_503_while_the_only_live_peer_cannot_store_it() {
         &|| complete(&earlier),
     ];
     let answers = thread::scope(|scope| writes.map(|write| scope.spawn(write)).map(|write| write.join().unwrap()));
-    for (write, answer) in answers.iter().enumerate() {
-        assert!(answer.status == 503 && answer.text().contains("no other node has confirmed a copy"), "write {write}: {}", answer.text());
+    assert_eq!(answers.each_ref().map(|answer| answer.status), expected, "{:?}", answers.each_ref().map(Answer::text));
+    for (key, _) in ["plain", "conditional", "copy", "new"].into_iter().zip(expected).filter(|(_, status)| *status == 507) {
+        assert_eq!(s3(&node, "GET", key, &[], b"").status, 404, "{key} was refused, and is not written");
     }
     full.server.terminate();
     assert_eq!(complete(&new).status, 200);
+}
+
+#[test]
+fn a_strong_bucket_refuses_every_kind_of_write_while_the_only_live_peer_cannot_store_it() {
+    write_beside_a_full_peer("strong", [507, 507, 507, 507, 503]);
+}
+
+#[test]
+fn an_eventual_bucket_acknowledges_no_kind_of_write_while_the_only_live_peer_cannot_store_it() {
+    write_beside_a_full_peer("eventual", [504, 507, 504, 504, 503]);
 }

@@ -1,6 +1,6 @@
 //! Tests browsing a bucket in the node's web page, and opening a bucket as a website.
 
-use gossip_cdn_cluster::{Node, eventually};
+use gossip_cdn_cluster::{Network, Node, eventually};
 
 use crate::access::{rules, violations};
 use crate::browser::Browser;
@@ -56,4 +56,14 @@ fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own
     browser.says("dialog", "Replace");
     browser.js("document.querySelector('dialog .danger').click()", vec![]);
     eventually("the key has the new bytes", || node.get("/site/blobs/new.txt").body == b"new");
+}
+
+#[test]
+fn a_node_without_a_majority_lists_what_it_knows_and_says_so() {
+    let mut network = Network::voting(3);
+    assert_eq!(network.nodes[0].put("/site/a.txt", b"a").status, 201);
+    network.nodes.truncate(1);
+    let browser = Browser::at(&network.nodes[0].url("/#/buckets/site/"));
+    browser.says(".warning", "cannot confirm that this list is up to date");
+    browser.says("table", "a.txt");
 }

@@ -134,6 +134,7 @@ impl Broadcasts {
                 }
             }
             HistoryAnswer::Vote(_)
+            | HistoryAnswer::VoteAtReserve(_)
             | HistoryAnswer::Taken(_)
             | HistoryAnswer::Versions(_)
             | HistoryAnswer::Holdings(_)

@@ -15,14 +15,15 @@
 //! 9. A node replaces its key only if another node shares the key or its disk has lost data. It never writes with the
 //!    old key again.
 //!
-//! [`memory`] relaxes these rules for disks that are copied or restored. [`conditional`] adds rules for conditional
-//! writes.
+//! [`memory`] relaxes these rules for disks that are copied or restored. [`ordered`] and [`reads`] add the rules
+//! of strong buckets and conditional writes.
 //!
 //! At the end, every node must have exactly the durable versions that no other durable version covers, with their
 //! payloads.
 
-mod conditional;
 mod memory;
+mod ordered;
+mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +34,8 @@ use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Record, 
 use crate::disk::{Disk, Dropped};
 use crate::meter::Samples;
 use memory::Memory;
+pub(crate) use ordered::{Request, holds};
+pub(crate) use reads::Visible;
 
 /// How the GUIDs begin whose versions a hostile guest makes up. The checker does not follow these blobs.
 pub(crate) const WILD: [u8; 4] = *b"wild";
@@ -59,6 +62,15 @@ impl Made {
     }
 }
 
+/// Why a node changes its records.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Cause<'a> {
+    Write(&'a Writing),
+    /// With the history of the node's disk and the last slot that it has applied, if it is complete.
+    Recovery(Option<(NodeId, u64)>),
+    Other,
+}
+
 /// A write that a node is handling.
 #[derive(Debug)]
 pub(crate) struct Writing {
@@ -74,7 +86,12 @@ pub(crate) struct Checker {
     /// The greatest incarnation of each node that is on a disk.
     issued: BTreeMap<NodeId, u64>,
     memory: Memory,
-    contests: conditional::Contests,
+    orders: ordered::Orders,
+    visible: Visible,
+    /// A hostile guest may vote. The only promise left is that it invents no write.
+    pub(crate) is_subverted: bool,
+    /// Some disk has been at its reserve.
+    pub(crate) was_short: bool,
     /// The payloads that wild blobs have named. A node may keep them.
     wild: BTreeSet<ContentHash>,
     now: u64,
@@ -127,11 +144,15 @@ impl Checker {
     }
 
     /// A node asks for a record to be persisted. `before` is the record that it had.
-    pub(crate) fn on_change(&mut self, host: usize, own: uuid::Uuid, before: &Record, change: &RecordChange, writing: Option<&Writing>) {
+    pub(crate) fn on_change(&mut self, host: usize, own: uuid::Uuid, before: &Record, change: &RecordChange, cause: Cause<'_>) {
         let (blob, record) = (change.key.blob, &change.record);
         if is_wild(blob) {
             return self.wild.extend(record.versions().iter().filter_map(|version| Some(version.content.payload()?.hash)));
         }
+        if self.is_subverted {
+            return record.versions().iter().for_each(|version| self.check_requested(host, blob, version));
+        }
+        let writing = if let Cause::Write(writing) = cause { Some(writing) } else { None };
         for version in record.versions() {
             let held = before.versions().contains(version);
             // A version that was lost in a power cut may be made again, exactly alike, by a writer that had seen less.
@@ -140,10 +161,14 @@ impl Checker {
             if version.origin.0 == own && !held && anew {
                 self.on_made(host, blob, version, writing);
             }
-            if version.origin.is_history() && !self.is_known(blob, version) {
-                self.on_decided(blob, version);
+            if let Cause::Recovery(applied) = cause
+                && !self.is_known(blob, version)
+            {
+                self.on_salvaged(host, blob, version, applied);
             }
-            self.check_place(host, blob, version);
+            if !held {
+                self.check_place(host, blob, version);
+            }
             let known = self.is_known(blob, version);
             self.require(known, || format!("n{host} has version {version:?} of {blob}, which nobody wrote"));
         }
@@ -154,7 +179,7 @@ impl Checker {
         for (n, version) in record.versions().iter().enumerate() {
             let covered = record.versions().iter().any(|other| self.covers_there(blob, other, version));
             self.require(!covered, || format!("n{host} keeps version {} of {blob}, which another there covers", version.id()));
-            let rank = |version: &Version| (version.origin.is_history(), version.id());
+            let rank = |version: &Version| (version.origin.timeline(), version.id());
             let ordered = n == 0
                 || rank(&record.versions()[n - 1]) > rank(version)
                 || record.versions()[n - 1].id() == version.id() && self.memory.has_twin(blob, version.id());
@@ -237,10 +262,10 @@ impl Checker {
 
     /// A node sends records.
     pub(crate) fn on_sent(&mut self, host: usize, entries: &[RecordEntry]) {
-        for entry in entries.iter().filter(|entry| !is_wild(entry.id)) {
+        let is_followed = !self.is_subverted;
+        for entry in entries.iter().filter(|entry| is_followed && !is_wild(entry.id)) {
             for version in entry.versions.versions() {
-                // A majority has the message of a conditional write.
-                let durable = version.origin.is_history() || self.made(entry.id, version.id()).is_some_and(|made| made.durable);
+                let durable = self.is_decided(entry.id, version) || self.made(entry.id, version.id()).is_some_and(|made| made.durable);
                 let known = self.is_known(entry.id, version);
                 self.require(known, || format!("n{host} sends version {version:?} of {}, which nobody wrote", entry.id));
                 self.require(durable, || format!("n{host} sends version {} of {} before it is durable", version.id(), entry.id));
@@ -268,6 +293,9 @@ impl Checker {
     ) {
         let (blob, id) = (written.blob, written.version);
         self.acknowledged += 1;
+        if self.is_subverted {
+            return;
+        }
         let held = self.holds(blob, &here.1, id);
         self.require(held, || format!("n{host} acknowledged {id} of {blob}, which is not durable there"));
         others.push((host, here.0, here.1));
@@ -295,7 +323,7 @@ impl Checker {
     /// A node has deleted the bytes of a version.
     pub(crate) fn on_dropped(&mut self, host: usize, dropped: &Dropped) {
         let Dropped { key, version, held } = dropped;
-        let covered = is_wild(key.blob) || held.iter().any(|other| self.covers(key.blob, *other, *version));
+        let covered = self.is_subverted || is_wild(key.blob) || held.iter().any(|other| self.covers(key.blob, *other, *version));
         self.require(covered, || format!("n{host} deleted the bytes of {version} of {} too early", key.blob));
     }
 
@@ -359,7 +387,7 @@ impl Checker {
         // The bytes of a covered version stay until the bytes of the covering version arrive.
         named.extend(waiting.iter().filter_map(|blob| self.made.get(blob)).flat_map(|versions| versions.values().filter_map(Made::hash)));
         named.extend(&self.wild);
-        named.extend(&platter.proposed);
+        named.extend(platter.pinned());
         if let Some(hash) = platter.unfounded() {
             return Some(format!("n{host} says that the bytes {hash} are here, and has no file of them"));
         }

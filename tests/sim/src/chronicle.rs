@@ -51,7 +51,7 @@ impl Told {
         self.number = place.order.map_or(self.number, |order| order.number);
         self.last.insert((place.id.channel, place.id.origin), place.id.sequence);
         self.bodies.insert(message.body.bytes().to_vec());
-        if place.order.is_some() && !message.is_internal() {
+        if place.order.is_some() {
             self.latest.insert(place.id.origin, number(&message.body));
         }
     }
@@ -114,12 +114,6 @@ impl Chronicle {
         self.behind.extend(self.waited.get(&host).map(|last| (bytes.clone(), *last)));
         self.said.entry(node).or_default().insert(bytes.clone());
         Body::of(bytes)
-    }
-
-    /// A node sends a conditional write. Several attempts of one request may have the same body.
-    pub(crate) fn on_internal(&mut self, node: NodeId, body: &Body) {
-        self.said.entry(node).or_default().insert(body.bytes().to_vec());
-        self.doubled.insert(body.bytes().to_vec());
     }
 
     /// Number of messages that clients sent.
@@ -269,9 +263,6 @@ impl Chronicle {
             let (first, theirs) = *common.get_or_insert((*host, founding));
             if theirs != founding {
                 return Some(format!("n{first} and n{host} belong to different histories"));
-            }
-            if decides && disk.kept().any(Message::is_internal) {
-                return Some(format!("n{host} has a conditional write that is not decided"));
             }
             let told = self.told.get(&(*host, founding));
             let mut here = self.delivered.iter().filter(|((history, _), _)| *history == founding).map(|(_, id)| id);

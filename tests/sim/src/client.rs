@@ -1,26 +1,85 @@
 //! Simulates clients that create, overwrite, delete and restore blobs on random nodes, and records the responses.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::Write;
-use gossip_cdn_protocol::model::condition::{Change, Condition};
+use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition, Tag};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::writes::consistency::{CONSISTENCY, EVENTUAL};
 use gossip_cdn_protocol::{BlobId, ContentHash, Payload, Record, Sha256Digest, VersionId};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use crate::disk::Bytes;
 
-/// The bucket of all keys.
+/// The eventual bucket.
 const BUCKET: &str = "bucket";
-/// The keys that random writes go to.
-const KEYS: [&str; 3] = ["a", "a/b", "c"];
+/// The keys that random writes go to, in every bucket.
+pub(crate) const KEYS: [&str; 3] = ["a", "a/b", "c"];
+/// The strong buckets.
+pub static STRONG: LazyLock<[Bucket; 2]> = LazyLock::new(|| ["strong", "brief"].map(Bucket::new));
 
-/// The GUID of a key.
+/// The GUID of a key in the eventual bucket. The empty key holds its settings.
 pub fn key(name: &str) -> BlobId {
     BlobId::of_key(OwnerId::FOUNDER, BUCKET, name)
+}
+
+/// A strong bucket.
+#[derive(Debug)]
+pub struct Bucket {
+    /// Its name.
+    pub name: &'static str,
+    /// The GUID of its settings.
+    pub settings: BlobId,
+    /// The GUIDs of its keys.
+    pub keys: [BlobId; KEYS.len()],
+}
+
+impl Bucket {
+    fn new(name: &'static str) -> Self {
+        let guid = |key| BlobId::of_key(OwnerId::FOUNDER, name, key);
+        Self { name, settings: guid(""), keys: KEYS.map(guid) }
+    }
+
+    /// The strong bucket that a key or settings belong to.
+    pub(crate) fn of(blob: BlobId) -> Option<&'static Self> {
+        STRONG.iter().find(|bucket| bucket.settings == blob || bucket.keys.contains(&blob))
+    }
+
+    /// To make it, unless it exists.
+    pub fn make(&self) -> Wish {
+        Wish::put(Some(self.settings), 0, 0).placed(self.name, "").over(None)
+    }
+
+    /// To remove it, if it is empty.
+    pub fn remove(&self) -> Wish {
+        let mut wish = self.naming(Wish::delete(self.settings));
+        wish.write.condition = Condition(vec![Precondition::BucketIsEmpty(self.name.to_owned())]);
+        wish
+    }
+
+    /// To store bytes that differ for every `seed` under the key with that number.
+    pub fn put(&self, key: usize, seed: u64) -> Wish {
+        self.put_sized(key, seed, 1000)
+    }
+
+    /// The same with so many bytes.
+    pub fn put_sized(&self, key: usize, seed: u64, size: u64) -> Wish {
+        Wish::put(Some(self.keys[key]), seed, size).placed(self.name, KEYS[key])
+    }
+
+    /// To delete the key with that number.
+    pub fn delete(&self, key: usize) -> Wish {
+        self.naming(Wish::delete(self.keys[key]))
+    }
+
+    fn naming(&self, mut wish: Wish) -> Wish {
+        wish.write.bucket = Some(self.name.to_owned());
+        wish
+    }
 }
 
 /// A client's request to a node.
@@ -47,27 +106,43 @@ impl Wish {
         Self::of(blob, Change::Put(payload), Some(bytes))
     }
 
-    /// The same under a key.
+    /// The same under a key of the eventual bucket.
     pub fn put_key(name: &str, seed: u64, size: u64) -> Self {
-        Self::put(Some(key(name)), seed, size).placed(name)
+        Self::put(Some(key(name)), seed, size).placed(BUCKET, name)
     }
 
-    fn placed(mut self, name: &str) -> Self {
-        if let Change::Put(payload) = &mut self.write.change {
-            payload.object = Some(Box::new(Object::new(BUCKET, name)));
+    /// To make the eventual bucket, unless it exists.
+    pub fn make_bucket() -> Self {
+        let mut wish = Self::put_key("", 0, 0).over(None);
+        if let Change::Put(Payload { object: Some(object), .. }) = &mut wish.write.change {
+            object.system_metadata.insert(CONSISTENCY.to_owned(), EVENTUAL.to_owned());
         }
+        wish
+    }
+
+    fn placed(mut self, bucket: &str, name: &str) -> Self {
+        if let Change::Put(payload) = &mut self.write.change {
+            payload.object = Some(Box::new(Object::new(bucket, name)));
+        }
+        self
+    }
+
+    /// Says that its blob is in the eventual bucket, as a request by key does.
+    pub fn in_bucket(mut self) -> Self {
+        self.write.bucket = Some(BUCKET.to_owned());
         self
     }
 
     /// Only if the winner has that payload, or none.
     pub fn over(mut self, expected: Option<ContentHash>) -> Self {
-        self.write.condition = Some(Condition::new(move |winner| winner == expected));
+        let precondition = expected.map_or(Precondition::Absent, |hash| Precondition::HasTag(vec![Tag::Content(hash.tag())]));
+        self.write.condition = Condition(vec![precondition]);
         self
     }
 
-    /// As an attempt of the conditional request with that name.
+    /// As an attempt of the ordered request with that name.
     pub fn named(mut self, name: &str) -> Self {
-        self.write.condition.iter_mut().for_each(|condition| condition.name = Some(name.to_owned()));
+        self.write.name = Some(name.to_owned());
         self
     }
 
@@ -87,8 +162,7 @@ impl Wish {
     }
 
     fn of(blob: Option<BlobId>, change: Change, bytes: Option<Bytes>) -> Self {
-        let write = Write { blob, change, condition: None, expected: None, copies: 1, timeout: Duration::ZERO };
-        Self { write, bytes }
+        Self { write: Write::new(blob, change), bytes }
     }
 
     /// To be answered only when it is durable on `copies` nodes, or after `timeout`.
@@ -143,8 +217,8 @@ impl Client {
             // Now and then a client writes the GUID of a key without that key.
             wish = match rng.random_range(0..12) {
                 0 => wish,
-                1 => wish.placed("another"),
-                _ => wish.placed(name),
+                1 => wish.placed(BUCKET, "another"),
+                _ => wish.placed(BUCKET, name).in_bucket(),
             };
         }
         wish = match rng.random_range(0..10) {

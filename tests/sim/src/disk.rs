@@ -6,7 +6,7 @@
 //! 2. Reads see only committed state. A payload is present once its row is committed.
 //! 3. A payload is kept while a live version refers to it. An overwritten version keeps its payload until the newer
 //!    payload has arrived. An unreferenced row is removed in the same commit, unless an upload or an undecided
-//!    conditional write pins it. Files without a row are removed at startup.
+//!    ordered write pins it. Files without a row are removed at startup.
 //!
 //! Payload content is not stored. A small [`Bytes`] value represents it and determines its hash, so corruption can
 //! still be detected.
@@ -20,10 +20,9 @@ use std::rc::Rc;
 
 use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::history::memory::MemoryHistory;
-use gossip_cdn_protocol::history::message::Message;
+use gossip_cdn_protocol::history::outcome::{Pin, PinChange, RequestId};
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::calls::TransferId;
-use gossip_cdn_protocol::model::condition::{Decision, Subject};
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, RecordKey, StateHash};
 use gossip_cdn_protocol::model::layout::Layout;
@@ -108,9 +107,10 @@ pub(crate) struct Platter {
     contacts: Vec<String>,
     ledger: Ledger,
     history: MemoryHistory,
-    decisions: BTreeMap<Subject, Decision>,
-    /// The payloads of the conditional writes that the history keeps undelivered.
-    pub(crate) proposed: BTreeSet<ContentHash>,
+    /// The pins of undecided writes.
+    pinned: BTreeMap<(ContentHash, RequestId), Pin>,
+    /// The kept copies that have gone or become cache, until the world looks at them.
+    released: Vec<ContentHash>,
     incarnation: u64,
     /// Number of uploads that pin each payload; in memory only.
     pins: BTreeMap<ContentHash, usize>,
@@ -120,6 +120,8 @@ pub(crate) struct Platter {
     base: Option<Rc<Base>>,
     /// Only the reserve is free.
     is_short: bool,
+    /// Half of the reserve is gone too.
+    is_full: bool,
     plant: Option<Plant>,
 }
 
@@ -130,7 +132,7 @@ impl Platter {
             Queued::File { name, bytes } => drop(self.files.insert(*name, *bytes)),
             Queued::Row { name, size, is_cache, .. } => {
                 let replaced = self.rows.insert(*name, *size);
-                if !is_cache {
+                if !is_cache || self.is_pinned(*name) {
                     self.cache.remove(name);
                 } else if replaced.is_none() {
                     self.cache.insert(*name);
@@ -145,10 +147,7 @@ impl Platter {
                 }
             }
             Queued::Persist(persist) => {
-                let kept =
-                    |change: &HistoryChange| if let HistoryChange::Keep(message) = change { message.proposed_payload() } else { None };
-                self.proposed.extend(persist.history.iter().filter_map(kept));
-                self.cache.retain(|hash| !self.proposed.contains(hash));
+                let pinned_before: Vec<ContentHash> = persist.pins.iter().filter_map(|change| self.change_pin(*change)).collect();
                 for change in &persist.records {
                     let before = self.record(change.key).versions().to_vec();
                     let unknown = change.record.versions().iter().filter(|version| !before.contains(version));
@@ -169,13 +168,7 @@ impl Platter {
                     self.members.insert(member.id, member.clone());
                 }
                 persist.history.iter().cloned().for_each(|change| self.history.apply(change));
-                self.decisions.extend(persist.decisions.iter().copied());
-                if !self.proposed.is_empty()
-                    && persist.history.iter().any(|change| !matches!(change, HistoryChange::Keep(_) | HistoryChange::Accept(..)))
-                {
-                    let proposed = self.history.kept().filter_map(Message::proposed_payload).collect();
-                    std::mem::replace(&mut self.proposed, proposed).into_iter().for_each(|hash| self.settle(hash));
-                }
+                pinned_before.into_iter().for_each(|hash| self.settle(hash));
                 self.incarnation = persist.incarnation.unwrap_or(0).max(self.incarnation);
                 if let Some(ledger) = &persist.ledger {
                     self.ledger.clone_from(ledger);
@@ -186,6 +179,27 @@ impl Platter {
             }
         }
         Committed { queued, dropped, handed_off, fresh }
+    }
+
+    /// Adds or removes a pin. Returns the payload of a pin that is removed.
+    fn change_pin(&mut self, change: PinChange) -> Option<ContentHash> {
+        match change {
+            PinChange::Add(pin) => {
+                self.cache.remove(&pin.hash);
+                self.pinned.insert((pin.hash, pin.request), pin);
+                None
+            }
+            PinChange::Remove(hash, request) => self.pinned.remove(&(hash, request)).map(|_| hash),
+        }
+    }
+
+    /// The payloads that undecided writes pin.
+    pub(crate) fn pinned(&self) -> impl Iterator<Item = ContentHash> {
+        self.pinned.keys().map(|(hash, _)| *hash)
+    }
+
+    fn is_pinned(&self, hash: ContentHash) -> bool {
+        self.pinned().any(|pinned| pinned == hash)
     }
 
     /// The versions that are here with their bytes.
@@ -269,13 +283,14 @@ impl Platter {
                 self.missing.remove(&hash);
                 self.owners.remove(&hash);
                 let claimed = self.pins.contains_key(&hash)
-                    || self.proposed.contains(&hash)
+                    || self.is_pinned(hash)
                     || self.retained.values().any(|retained| hashes(retained).contains(&hash));
                 if let Some(size) = self.rows.get(&hash).copied().filter(|_| !claimed) {
                     self.rows.remove(&hash);
                     self.payload_bytes -= size;
                     self.cache.remove(&hash);
                     self.unclaimed.push(hash);
+                    self.released.push(hash);
                 }
             }
         }
@@ -322,6 +337,11 @@ impl Platter {
     /// All records.
     pub(crate) fn records(&self) -> impl Iterator<Item = (&RecordKey, &Record)> {
         self.records.iter().map(|(key, (_, record))| (key, record))
+    }
+
+    /// Whether the record of that key covers a version.
+    pub(crate) fn covers(&self, key: RecordKey, version: &Version) -> bool {
+        self.records.get(&key).is_some_and(|(_, record)| record.covers(version))
     }
 
     /// The message history.
@@ -424,6 +444,31 @@ impl Disk {
         self.platter.borrow_mut().is_short = is_short;
     }
 
+    /// Sets whether half of the reserve is gone too, so that the log has no room either.
+    pub(crate) fn fill(&self, is_full: bool) {
+        let mut platter = self.platter.borrow_mut();
+        (platter.is_short, platter.is_full) = (is_full, is_full);
+    }
+
+    /// The kept copies that have gone or become cache since the last call.
+    pub(crate) fn take_released(&self) -> Vec<ContentHash> {
+        std::mem::take(&mut self.platter.borrow_mut().released)
+    }
+
+    /// Removes a damaged record, as the store does at a start, and marks the records as incomplete.
+    pub(crate) fn remove_damaged(&self, key: RecordKey) {
+        let mut platter = self.platter.borrow_mut();
+        let Some((state, _)) = platter.records.get(&key).cloned() else { return };
+        platter.put_record(&RecordChange { key, state, record: Record::default() });
+        platter.records.remove(&key);
+        let retained = platter.retained.remove(&key).unwrap_or_default();
+        hashes(&retained).into_iter().for_each(|hash| platter.settle(hash));
+        if self.plant != Some(Plant::DamageIgnored) {
+            let decided = platter.history.decided();
+            platter.history.apply(HistoryChange::Lack(decided));
+        }
+    }
+
     /// Lays the disk over the records of a shared base.
     pub(crate) fn lay_over(&self, base: &Rc<Base>) {
         self.platter.borrow_mut().base = Some(Rc::clone(base));
@@ -440,7 +485,7 @@ impl Disk {
 
     /// A copy of the durable state.
     pub(crate) fn image(&self) -> Platter {
-        Platter { pins: BTreeMap::new(), is_short: false, ..self.platter.borrow().clone() }
+        Platter { pins: BTreeMap::new(), is_short: false, is_full: false, ..self.platter.borrow().clone() }
     }
 
     /// Replaces the durable state. Returns the one before.

@@ -72,11 +72,31 @@ pub enum FaultKind {
     RottenByte,
     /// A node lied in its own name.
     Liar,
+    /// A disk was lost for good, and its host came back as a new node.
+    LostDisk,
+    /// A disk had no room for payloads, nor for the log.
+    FullDisk,
+    /// A store found a record damaged, and removed it.
+    DamagedRecord,
+    /// The network split just after the voters had changed.
+    CutAfterEpoch,
+    /// A request arrived once more, several periods later.
+    LateCall,
+    /// A voter was gone for more than a minute.
+    SleepingVoter,
+    /// Nodes began apart, so that each may have founded a history and written before they met.
+    LoneNodes,
+    /// Most nodes lost their disks.
+    LostMajority,
+    /// All nodes of the founder lost their disks, and only a guest had the records.
+    LostFounder,
+    /// An operator recovered during a partition, on one side of it or on both.
+    RashRecovery,
 }
 
 impl FaultKind {
-    /// All of them.
-    pub const ALL: [Self; 29] = [
+    /// Those that any seed may have.
+    const COMMON: [Self; 29] = [
         Self::LostRequest,
         Self::LostAnswer,
         Self::Duplicate,
@@ -140,6 +160,16 @@ impl FaultKind {
             Self::CopiedDisk => "copied-disk",
             Self::RottenByte => "rotten-byte",
             Self::Liar => "liar",
+            Self::LostDisk => "lost-disk",
+            Self::FullDisk => "full-disk",
+            Self::DamagedRecord => "damaged-record",
+            Self::CutAfterEpoch => "cut-after-epoch",
+            Self::LateCall => "late-call",
+            Self::SleepingVoter => "sleeping-voter",
+            Self::LoneNodes => "lone-nodes",
+            Self::LostMajority => "lost-majority",
+            Self::LostFounder => "lost-founder",
+            Self::RashRecovery => "rash-recovery",
         }
     }
 }
@@ -195,6 +225,8 @@ pub(crate) struct Plan {
     pub(crate) fsync: u64,
     /// The time that a host needs for a message; none if it is not set.
     pub(crate) cpu: Option<Cpu>,
+    /// How many times sooner than usual a fault ends.
+    pub(crate) haste: u64,
 }
 
 /// The time that a host needs for messages. It handles one at a time.
@@ -212,7 +244,7 @@ const FEWEST_KINDS: usize = 6;
 impl Plan {
     /// No faults.
     pub(crate) fn calm() -> Self {
-        Self { on: BTreeSet::new(), weather: Weather::FAIR, fsync: 2000, cpu: None }
+        Self { on: BTreeSet::new(), weather: Weather::FAIR, fsync: 2000, cpu: None, haste: 1 }
     }
 
     /// Draws the kinds of faults, and how bad they are.
@@ -227,9 +259,9 @@ impl Plan {
 
     /// The same, if each kind is on with that probability.
     fn draw_with(rng: &mut ChaCha8Rng, probability: f64) -> Self {
-        let mut on: BTreeSet<FaultKind> = FaultKind::ALL.into_iter().filter(|_| rng.random_bool(probability)).collect();
+        let mut on: BTreeSet<FaultKind> = FaultKind::COMMON.into_iter().filter(|_| rng.random_bool(probability)).collect();
         while on.len() < FEWEST_KINDS {
-            on.insert(FaultKind::ALL[rng.random_range(0..FaultKind::ALL.len())]);
+            on.insert(FaultKind::COMMON[rng.random_range(0..FaultKind::COMMON.len())]);
         }
         let mut chance = |kind: FaultKind, worst: u32| if on.contains(&kind) { rng.random_range(5..worst) } else { 0 };
         let lost_requests = chance(FaultKind::LostRequest, 200);
@@ -246,7 +278,7 @@ impl Plan {
         // From a good disk to one that is slower than the network. There, messages that must not leave too early wait
         // long.
         let fsync = [500, 5000, 50_000, 200_000][rng.random_range(0..4_usize)];
-        Self { on, weather, fsync, cpu: None }
+        Self { on, weather, fsync, cpu: None, haste: 1 }
     }
 
     /// The same for a network with a hostile guest. It leaves out the faults after which only that guest might have a
@@ -267,6 +299,31 @@ impl Plan {
         }
         plan.on.remove(&FaultKind::Flood);
         plan.on.extend([FaultKind::ClockSkew, FaultKind::CrashLosing]);
+        plan
+    }
+
+    /// The same for a short seed of strong buckets. Its faults are brief and its weather is mostly mild, so that many
+    /// slots are decided. A trusted node that lies could pass off an incomplete catch-up, so none does.
+    pub(crate) fn draw_for_strong(rng: &mut ChaCha8Rng, has_hostile_guest: bool) -> Self {
+        let mut plan = if has_hostile_guest { Self::draw_for_owners(rng) } else { Self::draw(rng) };
+        plan.on.retain(|kind| ![FaultKind::Flood, FaultKind::Liar, FaultKind::TwoFounders].contains(kind));
+        let common = [(FaultKind::FullDisk, 2), (FaultKind::CutAfterEpoch, 2), (FaultKind::LateCall, 2), (FaultKind::SleepingVoter, 8)];
+        let drastic = [
+            (FaultKind::LostDisk, 2),
+            (FaultKind::DamagedRecord, 2),
+            (FaultKind::LostMajority, 6),
+            (FaultKind::RashRecovery, 6),
+            (FaultKind::LoneNodes, 16),
+            (FaultKind::TwoFounders, 32),
+        ];
+        let kinds = common.into_iter().chain(drastic.into_iter().filter(|_| !has_hostile_guest));
+        plan.on.extend(kinds.filter(|(_, one_in)| rng.random_ratio(1, *one_in)).map(|(kind, _)| kind));
+        plan.haste = 1 << rng.random_range(1..4);
+        if rng.random_ratio(7, 8) {
+            let Weather { lost_requests, lost_answers, duplicates, .. } = &mut plan.weather;
+            [lost_requests, lost_answers, duplicates].into_iter().for_each(|chance| *chance /= 6);
+            plan.fsync = plan.fsync.min(20_000);
+        }
         plan
     }
 

@@ -297,7 +297,17 @@ fn kind_of(kind: Kind) -> Option<bool> {
         Kind::Records | Kind::Snapshot | Kind::Rumors => Some(true),
         Kind::Exchange | Kind::Cells | Kind::Partitions | Kind::Sketches | Kind::Items => Some(false),
         Kind::Keeps | Kind::Handoff | Kind::Layout => None,
-        Kind::Members | Kind::Acks | Kind::Holds | Kind::Show | Kind::Grants | Kind::Probe | Kind::History => None,
+        Kind::Members
+        | Kind::Acks
+        | Kind::Holds
+        | Kind::Show
+        | Kind::Grants
+        | Kind::Probe
+        | Kind::Pin
+        | Kind::Submit
+        | Kind::Barrier
+        | Kind::Freeze
+        | Kind::History => None,
     }
 }
 

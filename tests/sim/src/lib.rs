@@ -15,7 +15,7 @@
 //! 4. A run in which too few faults or writes occurred proves nothing, so it counts as a failure.
 //!
 //! See [`world`] for how a network runs, [`story`] for scenarios with transcripts, [`report`] for running many seeds,
-//! and [`hostile`] for fuzzing.
+//! [`traps`] for scenarios that catch rare bugs, and [`hostile`] for fuzzing.
 
 mod checker;
 mod chronicle;
@@ -36,9 +36,10 @@ pub mod plant;
 pub mod report;
 pub mod story;
 pub mod transcript;
+pub mod traps;
 pub mod world;
 
-pub use client::{Wish, key};
+pub use client::{Bucket, STRONG, Wish, key};
 pub use faults::Cpu;
 pub use meter::Report;
 pub use network::Latency;

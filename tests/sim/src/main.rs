@@ -10,6 +10,7 @@ use gossip_cdn_sim::figures::Figure;
 use gossip_cdn_sim::plant::ENOUGH;
 use gossip_cdn_sim::report::{summary, swarm};
 use gossip_cdn_sim::story::STORIES;
+use gossip_cdn_sim::traps::TRAPS;
 use gossip_cdn_sim::{Plant, Report, Settings, hostile};
 
 /// Simulates networks of Gossip CDN nodes with every fault, and checks that nothing is lost.
@@ -27,15 +28,18 @@ struct Arguments {
     /// How many nodes there are at the beginning; drawn from 5 to 9 if not given.
     #[arg(long)]
     nodes: Option<usize>,
-    /// How many simulated seconds faults last [default: 60, with --locks 12]
+    /// How many simulated seconds faults last [default: 60, with --locks or --strong 12]
     #[arg(long)]
     seconds: Option<u64>,
-    /// How many random writes are tried [default: 150, with --locks 16]
+    /// How many random writes are tried [default: 150, with --locks 16, with --strong 90 requests]
     #[arg(long)]
     writes: Option<u64>,
     /// Run short seeds of three or four nodes, in which clients compete for a lock.
     #[arg(long)]
     locks: bool,
+    /// Run short seeds of one to five nodes, in which clients write and read strong buckets.
+    #[arg(long, conflicts_with = "locks")]
+    strong: bool,
     /// Close the network, and give up to a third of its nodes to a hostile owner.
     #[arg(long)]
     owners: bool,
@@ -67,6 +71,14 @@ enum Command {
     Plants {
         /// The bugs to plant; all that this build can plant if none is named.
         plants: Vec<Plant>,
+    },
+    /// Prints the transcript of the scenario that catches a bug.
+    Trap {
+        /// The bug.
+        plant: Plant,
+        /// Run the scenario without the bug.
+        #[arg(long)]
+        without: bool,
     },
     /// Sends nodes messages with lies in them, and prints the result. Fails if a node ends, hangs, or needs too long
     /// for one message.
@@ -151,6 +163,13 @@ fn plant(plants: Vec<Plant>) -> io::Result<ExitCode> {
     Ok(if unnoticed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+fn spring(plant: Plant, is_planted: bool) -> io::Result<ExitCode> {
+    let trap = TRAPS.iter().find(|trap| trap.plant == plant).ok_or_else(|| io::Error::other("random seeds catch this bug; use --plant"))?;
+    let outcome = trap.spring(is_planted, true);
+    writeln!(io::stdout().lock(), "{}{}", outcome.transcript, outcome.failure.as_deref().unwrap_or("no rule was broken"))?;
+    Ok(if outcome.failure.is_some() == is_planted { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
 impl Arguments {
     /// The command that runs a seed again, without the seed's number.
     fn replay(&self) -> String {
@@ -166,6 +185,9 @@ impl Arguments {
         }
         if self.locks {
             replay += " --locks";
+        }
+        if self.strong {
+            replay += " --strong";
         }
         if self.placement {
             replay += " --placement";
@@ -184,17 +206,23 @@ fn main() -> io::Result<ExitCode> {
     let arguments = Arguments::parse();
     match &arguments.command {
         Some(Command::Plants { plants }) => return plant(plants.clone()),
+        Some(Command::Trap { plant, without }) => return spring(*plant, !*without),
         Some(Command::Hostile { seed, lies }) => return outlive(*seed, *lies, arguments.threads),
         Some(Command::Story { bless, folder }) => return tell(*bless, folder),
         Some(Command::Figures { figures }) => return measure(figures),
         None => {}
     }
-    let usual = if arguments.locks { Settings::of_locks() } else { Settings::default() };
+    let usual = match arguments {
+        Arguments { locks: true, .. } => Settings::of_locks(),
+        Arguments { strong: true, .. } => Settings::of_strong(),
+        Arguments { .. } => Settings::default(),
+    };
     let settings = Settings {
         nodes: arguments.nodes,
         seconds: arguments.seconds.unwrap_or(usual.seconds),
         writes: arguments.writes.unwrap_or(usual.writes),
         locks: arguments.locks,
+        strong: arguments.strong,
         owners: arguments.owners,
         placement: arguments.placement,
         plant: arguments.plant,

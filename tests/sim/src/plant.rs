@@ -9,6 +9,7 @@ use std::str::FromStr;
 use gossip_cdn_protocol::planted::{self, Bug};
 
 use crate::report::{Outcome, swarm};
+use crate::traps::TRAPS;
 use crate::world::Settings;
 
 /// A planted bug must show within this many seeds. Nearly all do within ten. The rarest need a crash between the row of
@@ -33,14 +34,28 @@ const AMONG_OWNERS: [Bug; 9] = [
 ];
 
 /// The bugs that show soonest where clients compete for a lock.
-const AMONG_LOCKS: [Bug; 7] = [
-    Bug::JudgedAlone,
-    Bug::DecisionNotSaved,
-    Bug::RequestForgotten,
-    Bug::HistoryOutranked,
-    Bug::ProposedEarly,
-    Bug::VisibleEarly,
-    Bug::KeyUnchecked,
+const AMONG_LOCKS: [Bug; 3] = [Bug::HistoryOutranked, Bug::VisibleEarly, Bug::KeyUnchecked];
+
+/// The bugs that random clients of strong buckets reveal.
+const IN_STRONG_BUCKETS: [Bug; 18] = [
+    Bug::ProposerUnchecked,
+    Bug::SealUnchecked,
+    Bug::OneCopy,
+    Bug::PinNotDurable,
+    Bug::NoNames,
+    Bug::BatchUnseen,
+    Bug::StampOfClock,
+    Bug::RefusalUnlogged,
+    Bug::MergeAtAccept,
+    Bug::PutIntoRemovedBucket,
+    Bug::FullSkips,
+    Bug::AppliedBeforeDurable,
+    Bug::NoBarrier,
+    Bug::BarrierDecided,
+    Bug::LearnerCountsItself,
+    Bug::CutEarly,
+    Bug::UnknownBucketEventual,
+    Bug::GuidBypassesMode,
 ];
 
 /// The bugs that show only where nodes hand off copies.
@@ -79,13 +94,17 @@ pub enum Plant {
     OldKey,
     /// Bytes that are found rotten count as sound.
     RotIgnored,
+    /// The store lets a copy become cache although a pin names it.
+    PinLetGo,
+    /// The store removes a damaged record, and does not mark its records as incomplete.
+    DamageIgnored,
     /// A mutation of the core.
     Core(Bug),
 }
 
 impl Plant {
     /// The bugs around the core.
-    const AROUND: [Self; 15] = [
+    const AROUND: [Self; 17] = [
         Self::AckBeforePersist,
         Self::OneSibling,
         Self::SiblingsStayHome,
@@ -101,6 +120,8 @@ impl Plant {
         Self::PartTakenForWhole,
         Self::OldKey,
         Self::RotIgnored,
+        Self::PinLetGo,
+        Self::DamageIgnored,
     ];
 
     /// All bugs that this build can plant.
@@ -111,32 +132,19 @@ impl Plant {
 
     /// The mutation of the core, if it is one.
     pub(crate) fn of_core(self) -> Option<Bug> {
-        match self {
-            Self::Core(bug) => Some(bug),
-            Self::AckBeforePersist
-            | Self::OneSibling
-            | Self::SiblingsStayHome
-            | Self::DropTombstones
-            | Self::CollectTombstones
-            | Self::FetchedWithoutBytes
-            | Self::UnverifiedBytes
-            | Self::LostUpdate
-            | Self::EarlyCollection
-            | Self::HoldsEverything
-            | Self::SameIncarnation
-            | Self::RowBeforeFile
-            | Self::PartTakenForWhole
-            | Self::OldKey
-            | Self::RotIgnored => None,
-        }
+        if let Self::Core(bug) = self { Some(bug) } else { None }
     }
 
-    /// The first seed that notices the bug, and the failure; `None` if [`ENOUGH`] seeds do not notice it.
+    /// The first seed that notices the bug, and the failure; `None` if [`ENOUGH`] seeds do not notice it. A bug that has
+    /// a trap of its own must fall into that, which counts as one seed.
     pub fn caught(self) -> Option<(u64, String)> {
-        let owners = self.of_core().is_some_and(|bug| AMONG_OWNERS.contains(&bug));
-        let locks = self.of_core().is_some_and(|bug| AMONG_LOCKS.contains(&bug));
-        let placement = self.of_core().is_some_and(|bug| IN_PLACEMENT.contains(&bug));
-        let settings = Settings { plant: Some(self), owners, placement, ..if locks { Settings::of_locks() } else { Settings::default() } };
+        if let Some(trap) = TRAPS.iter().find(|trap| trap.plant == self) {
+            return Some((1, trap.spring(true, false).failure?));
+        }
+        let is_among = |bugs: &[Bug]| self.of_core().is_some_and(|bug| bugs.contains(&bug));
+        let usual = if is_among(&IN_STRONG_BUCKETS) { Settings::of_strong() } else { Settings::default() };
+        let usual = if is_among(&AMONG_LOCKS) { Settings::of_locks() } else { usual };
+        let settings = Settings { plant: Some(self), owners: is_among(&AMONG_OWNERS), placement: is_among(&IN_PLACEMENT), ..usual };
         // An invalid seed has noticed nothing: too little happened in it.
         let noticed = |outcome: Outcome| Some((outcome.seed, outcome.failure.filter(|failure| !failure.starts_with("invalid"))?));
         (1..=ENOUGH).step_by(AT_ONCE).find_map(|first| swarm(first, AT_ONCE as u64, &settings, AT_ONCE).into_iter().find_map(noticed))
@@ -160,6 +168,8 @@ impl Plant {
             Self::PartTakenForWhole => "part-taken-for-whole",
             Self::OldKey => "old-key",
             Self::RotIgnored => "rot-ignored",
+            Self::PinLetGo => "pin-let-go",
+            Self::DamageIgnored => "damage-ignored",
             Self::Core(bug) => bug.name(),
         }
     }

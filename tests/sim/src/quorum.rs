@@ -9,6 +9,7 @@
 //!    ballot (Lamport, "Paxos Made Simple", 2001, P2c).
 //! 4. Each ballot has at most one batch per slot.
 //! 5. An epoch ends only after a majority of its voters has stored everything that was delivered in earlier epochs.
+//! 6. Every node decides the batch that a majority has accepted, and passes over no slots but those of outcomes.
 //!
 //! The checks count everything that a disk has ever held. They may therefore detect a violation late, but they never
 //! report a false one.
@@ -21,12 +22,14 @@ use gossip_cdn_protocol::history::epoch::Epoch;
 use gossip_cdn_protocol::history::memory::MemoryHistory;
 use gossip_cdn_protocol::history::message::{Channel, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
+use gossip_cdn_protocol::history::outcome::Outcomes;
 
 /// The state on a node's disk.
 #[derive(Debug, Default)]
 struct Memory {
     founding: Option<Founding>,
     epoch: u64,
+    decided: u64,
     kept: BTreeSet<MessageId>,
     delivered: BTreeMap<NodeId, u64>,
 }
@@ -50,6 +53,22 @@ struct History {
     delivered_in: BTreeMap<MessageId, u64>,
     promised: BTreeMap<Ballot, BTreeSet<NodeId>>,
     accepted: BTreeMap<u64, Vec<(Ballot, Batch, BTreeSet<NodeId>)>>,
+    /// The batches that a majority has accepted, from slot 1 on, each with the number of its voters.
+    chosen: Vec<(Batch, usize)>,
+    /// The voters of the next slot.
+    voters: Epoch,
+    /// How many of the chosen batches the world has been told of.
+    told: usize,
+}
+
+/// A slot of outcomes that a majority has accepted.
+#[derive(Debug)]
+pub(crate) struct Chosen {
+    pub(crate) founding: Founding,
+    pub(crate) slot: u64,
+    /// How many voters it had.
+    pub(crate) voters: usize,
+    pub(crate) outcomes: Outcomes,
 }
 
 impl History {
@@ -77,7 +96,26 @@ impl History {
             Some((_, _, nodes)) => _ = nodes.insert(node),
             None => all.push((ballot, batch.clone(), BTreeSet::from([node]))),
         }
+        while let Some(batch) = self.next_accepted() {
+            self.choose(batch);
+        }
         Ok(())
+    }
+
+    /// The batch that a majority has accepted for the slot after the last chosen one.
+    fn next_accepted(&self) -> Option<Batch> {
+        let all = self.accepted.get(&(self.chosen.len() as u64 + 1))?;
+        all.iter().find(|(_, _, nodes)| self.voters.is_majority(nodes)).map(|(_, batch, _)| batch.clone())
+    }
+
+    fn choose(&mut self, batch: Batch) {
+        let next = batch.next_epoch(&self.voters);
+        self.chosen.push((batch, self.voters.voters.len()));
+        self.voters = next.unwrap_or_else(|| self.voters.clone());
+    }
+
+    fn chosen(&self, slot: u64) -> Option<&Batch> {
+        self.chosen.get(usize::try_from(slot.checked_sub(1)?).ok()?).map(|(batch, _)| batch)
     }
 
     /// A message is delivered, perhaps for the first time anywhere.
@@ -130,6 +168,7 @@ impl Quorums {
         let memory = Memory {
             founding: remembered.founding,
             epoch: remembered.epoch.map_or(1, |epoch| epoch.number),
+            decided: remembered.decided,
             kept: remembered.kept.iter().map(|message| message.id).filter(causal).collect(),
             delivered: remembered.causal.iter().map(|message| (message.id.origin, message.id.sequence)).collect(),
         };
@@ -141,9 +180,36 @@ impl Quorums {
         changes.iter().try_for_each(|change| self.on_change(node, change))
     }
 
+    /// The slots of outcomes that were chosen since the last call.
+    pub(crate) fn take_chosen(&mut self) -> Vec<Chosen> {
+        let mut fresh = Vec::new();
+        for (founding, history) in &mut self.histories {
+            let told = std::mem::replace(&mut history.told, history.chosen.len());
+            for (slot, (batch, voters)) in (told as u64 + 1..).zip(&history.chosen[told..]) {
+                fresh.extend(batch.outcomes().map(|outcomes| Chosen {
+                    founding: *founding,
+                    slot,
+                    voters: *voters,
+                    outcomes: outcomes.clone(),
+                }));
+            }
+        }
+        fresh
+    }
+
+    /// Whether any node has left that history for another one.
+    pub(crate) fn was_left(&self, founding: Founding) -> bool {
+        self.left.keys().any(|(_, left)| *left == founding)
+    }
+
+    /// Every history that was ever founded, with its latest voters.
+    pub(crate) fn histories(&self) -> impl Iterator<Item = (Founding, &Epoch)> {
+        self.histories.iter().map(|(founding, history)| (*founding, &history.voters))
+    }
+
     fn on_change(&mut self, node: NodeId, change: &HistoryChange) -> Result<(), String> {
         if let HistoryChange::Join(founding) = change {
-            let history = self.histories.entry(*founding).or_default();
+            let history = self.histories.entry(*founding).or_insert_with(|| History { voters: founding.epoch(), ..History::default() });
             history.epochs.insert(1, founding.epoch());
             let before = self.nodes.insert(node, Memory { founding: Some(*founding), epoch: 1, ..Memory::default() });
             self.left.extend(before.and_then(|memory| Some(((node, memory.founding?), memory))));
@@ -167,7 +233,23 @@ impl Quorums {
                 Ok(())
             }
             HistoryChange::Accept(slot, accepted) => history.on_accepted(*slot, accepted.ballot, &accepted.batch, node),
-            HistoryChange::Decide(slot, batch, epoch) => self.on_decide(node, *slot, batch, epoch),
+            HistoryChange::Decide(slot, batch, epoch) => {
+                memory.decided = *slot;
+                if *slot > history.chosen.len() as u64 && batch.outcomes().is_some() && history.voters.is_only(node) {
+                    // An only voter accepts and decides outcomes in one step.
+                    history.choose(batch.clone());
+                    history.decided = *slot;
+                }
+                let is_chosen = history.chosen(*slot) == Some(batch);
+                self.on_decide(node, *slot, batch, epoch)?;
+                if is_chosen { Ok(()) } else { Err(format!("another batch in slot {slot} than a majority has accepted")) }
+            }
+            HistoryChange::Skip(last) => {
+                let mut skipped = std::mem::replace(&mut memory.decided, *last) + 1..=*last;
+                let wrong = skipped.find(|slot| history.chosen(*slot).and_then(Batch::outcomes).is_none());
+                wrong.map_or(Ok(()), |slot| Err(format!("passed over slot {slot}, which holds no outcomes")))
+            }
+            HistoryChange::Cut(_) | HistoryChange::Lack(_) | HistoryChange::CaughtUp(_) => Ok(()),
             HistoryChange::Forget(id) => {
                 memory.kept.remove(id);
                 Ok(())

@@ -8,6 +8,25 @@ use crate::faults::{Plan, Tally};
 use crate::meter::Report;
 use crate::world::{Settings, World};
 
+/// How often the rarer things have happened to strong buckets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// Slots of outcomes that were decided.
+    pub slots: u64,
+    /// Reads that were answered and checked.
+    pub reads: u64,
+    /// Lists that began again because gossip had brought a version.
+    pub lists_repeated: u64,
+    /// Holes of the log that nodes passed over.
+    pub skips: u64,
+    /// Catch-ups that ended.
+    pub catch_ups: u64,
+    /// Recoveries that founded a timeline.
+    pub recoveries: u64,
+    /// Nodes that an operator had to move to another history.
+    pub adoptions: u64,
+}
+
 /// The result of a seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
@@ -23,6 +42,8 @@ pub struct Outcome {
     pub acknowledged: u64,
     /// Copies that nodes handed off.
     pub handed_off: u64,
+    /// What has happened to strong buckets.
+    pub coverage: Coverage,
     /// Faults that acted.
     pub tally: Tally,
     /// The cost of the run.
@@ -33,15 +54,25 @@ pub struct Outcome {
 
 /// Runs one seed.
 pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
-    let plan = match (settings.locks, settings.owners) {
-        (true, _) => Plan::draw_for_locks,
-        (false, true) => Plan::draw_for_owners,
-        (false, false) if settings.placement => Plan::draw_for_placement,
-        (false, false) => Plan::draw,
+    let plan = |rng: &mut _| match settings {
+        Settings { strong: true, .. } => Plan::draw_for_strong(rng, settings.owners),
+        Settings { locks: true, .. } => Plan::draw_for_locks(rng),
+        Settings { owners: true, .. } => Plan::draw_for_owners(rng),
+        Settings { placement: true, .. } => Plan::draw_for_placement(rng),
+        Settings { .. } => Plan::draw(rng),
     };
-    let mut world = World::new(seed, settings.clone(), plan);
+    let life = match settings {
+        Settings { strong: true, .. } => World::swarm_strong,
+        Settings { placement: true, .. } => World::swarm_with_placement,
+        Settings { .. } => World::swarm,
+    };
+    run(seed, World::new(seed, settings.clone(), plan), life)
+}
+
+/// Lets a world live, and returns what became of it.
+pub(crate) fn run(seed: u64, mut world: World, life: fn(&mut World)) -> Outcome {
     // A core that breaks its own assertions is a finding like any other. It must not end the other seeds.
-    let ran = std::panic::catch_unwind(AssertUnwindSafe(|| if settings.placement { world.swarm_with_placement() } else { world.swarm() }));
+    let ran = std::panic::catch_unwind(AssertUnwindSafe(|| life(&mut world)));
     let broken = ran.err().map(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
         format!("panicked: {}", text.unwrap_or("without a word"))
@@ -54,6 +85,7 @@ pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
         tried,
         acknowledged,
         handed_off: world.handed_off(),
+        coverage: world.coverage(),
         tally: world.tally().clone(),
         report: world.report(),
         transcript: world.transcript().text().to_owned(),
@@ -97,6 +129,17 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
         (total(|outcome| outcome.events), total(|outcome| outcome.tried), total(|outcome| outcome.acknowledged));
     if let handed_off @ 1.. = total(|outcome| outcome.handed_off) {
         text += &format!("copies handed off {handed_off}\n");
+    }
+    if let reads @ 1.. = total(|outcome| outcome.coverage.reads) {
+        text += &format!(
+            "slots {}, reads {reads}, lists repeated {}, skips {}, catch-ups {}, recoveries {}, adoptions {}\n",
+            total(|outcome| outcome.coverage.slots),
+            total(|outcome| outcome.coverage.lists_repeated),
+            total(|outcome| outcome.coverage.skips),
+            total(|outcome| outcome.coverage.catch_ups),
+            total(|outcome| outcome.coverage.recoveries),
+            total(|outcome| outcome.coverage.adoptions),
+        );
     }
     text + &format!(
         "seeds {}, failed {}\nevents {events}\nwrites {tried}, acknowledged {acknowledged}\nfaults that acted: {tally}\n",

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
+use gossip_cdn_protocol::history::disk::HistoryChange;
 use gossip_cdn_protocol::history::message::{Channel, MessageId};
 use gossip_cdn_protocol::history::ordered::{Step, Vote};
+use gossip_cdn_protocol::history::outcome::PinChange;
 use gossip_cdn_protocol::history::rpc::{Ask, HistoryAnswer};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::wire::{Answer, RecordEntry, Request};
-use gossip_cdn_protocol::{BlobId, ContentHash, Event, Member, NodeId, Record, Version, VersionId};
+use gossip_cdn_protocol::{BlobId, ContentHash, Event, Member, NodeId, Persist, Record, Version, VersionId};
 
 /// The lines so far. A silent transcript formats nothing and costs nothing.
 #[derive(Debug, Default)]
@@ -93,6 +95,13 @@ impl Transcript {
                 let after = asked.after.map_or_else(String::new, |after| format!(" after {}", blob(after)));
                 format!("snapshot {:02x} to {:02x}{after}", asked.first, asked.last)
             }
+            Request::Pin(asked) => format!("pin [{}]", hashes(asked.pins.iter().map(|pin| &pin.hash))),
+            Request::Submit(submission) => {
+                let each = submission.requests.iter().map(|request| format!("{} of period {}", blob(request.id.blob), request.period));
+                format!("submit [{}]", each.chain(submission.slot.map(|slot| format!("slot {slot}"))).collect::<Vec<_>>().join(", "))
+            }
+            Request::Barrier(_) => "last vote?".into(),
+            Request::Freeze(_) => "freeze".into(),
             Request::History(call) => format!("history: {}", ask(&call.ask)),
         }
     }
@@ -120,6 +129,10 @@ impl Transcript {
             Answer::Keeps(kept) => format!("keeps [{}]", hashes(&kept.hashes)),
             Answer::Layout(layout) => format!("layout of {}", layout.offers.len()),
             Answer::Probe(probed) => if probed.alive { "alive" } else { "not reached" }.into(),
+            Answer::Pin(answer) => format!("pins {:?}", answer.states),
+            Answer::Submitted(answer) => if answer.taken { "submitted" } else { "not submitted" }.into(),
+            Answer::Barrier(vote) => format!("last vote {:?}", vote.slot),
+            Answer::Frozen(frozen) => format!("frozen at slot {}, with {} batches", frozen.decided, frozen.accepted.len()),
             Answer::History(answer) => format!("history: {}", history_answer(answer)),
         }
     }
@@ -197,6 +210,28 @@ fn first(text: &str, count: usize) -> String {
     text.chars().take(count).collect()
 }
 
+/// What a persist changes of the pins and of the log; `None` if nothing.
+pub(crate) fn log_changes(persist: &Persist) -> Option<String> {
+    let pins = persist.pins.iter().map(|change| match change {
+        PinChange::Add(pin) => format!("pin of {} in period {}", hash(pin.hash), pin.period),
+        PinChange::Remove(pinned, _) => format!("end of the pin of {}", hash(*pinned)),
+    });
+    let log = persist.history.iter().filter_map(|change| match change {
+        HistoryChange::Join(founding) => {
+            Some(format!("history {} of timeline {}", first(&founding.id.to_string(), 4), founding.timeline()))
+        }
+        HistoryChange::Accept(slot, accepted) => Some(format!("accept {} of slot {slot}", accepted.ballot.round)),
+        HistoryChange::Decide(slot, _, epoch) => Some(format!("slot {slot}, {} voters", epoch.voters.len())),
+        HistoryChange::Skip(slot) => Some(format!("skip to {slot}")),
+        HistoryChange::Cut(slot) => Some(format!("cut to {slot}")),
+        HistoryChange::Lack(slot) => Some(format!("lack to {slot}")),
+        HistoryChange::CaughtUp(slot) => Some(format!("caught up to {slot}")),
+        HistoryChange::Keep(_) | HistoryChange::Withhold(_) | HistoryChange::Release | HistoryChange::Forget(_) => None,
+        HistoryChange::Own(_) | HistoryChange::Promise(_) | HistoryChange::Deliver(..) | HistoryChange::Reach(_) => None,
+    });
+    Some(pins.chain(log).collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
+}
+
 /// A question about a history.
 fn ask(ask: &Ask) -> String {
     match ask {
@@ -222,7 +257,7 @@ fn ask(ask: &Ask) -> String {
 fn history_answer(answer: &HistoryAnswer) -> String {
     match answer {
         HistoryAnswer::Told(tell) => format!("told {} messages", tell.messages.len()),
-        HistoryAnswer::Vote(vote) => match vote {
+        HistoryAnswer::Vote(vote) | HistoryAnswer::VoteAtReserve(vote) => match vote {
             Vote::Confirm { ballot, .. } => format!("confirm {}", ballot.round),
             Vote::Received { ballot, slot } => format!("received {} of slot {slot}", ballot.round),
             Vote::Refused { promised } => format!("refused for {}", promised.round),

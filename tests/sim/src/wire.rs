@@ -38,6 +38,10 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Probe(body) => survives(request, body),
         Request::Snapshot(body) => survives(request, body),
         Request::History(body) => survives(request, body),
+        Request::Pin(body) => survives(request, body),
+        Request::Submit(body) => survives(request, body),
+        Request::Barrier(body) => survives(request, body),
+        Request::Freeze(body) => survives(request, body),
     }
 }
 
@@ -59,6 +63,10 @@ pub(crate) fn answer_survives(answer: &Envelope<Answer>) -> bool {
         Answer::Probe(body) => survives(answer, body),
         Answer::Snapshot(body) => survives(answer, body),
         Answer::History(body) => survives(answer, body),
+        Answer::Pin(body) => survives(answer, body),
+        Answer::Submitted(body) => survives(answer, body),
+        Answer::Barrier(body) => survives(answer, body),
+        Answer::Frozen(body) => survives(answer, body),
     }
 }
 
@@ -115,6 +123,10 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Holds(_)
         | Request::Grants(_)
         | Request::Probe(_)
+        | Request::Pin(_)
+        | Request::Submit(_)
+        | Request::Barrier(_)
+        | Request::Freeze(_)
         | Request::History(_) => Said::default(),
     }
 }
@@ -136,6 +148,10 @@ pub(crate) fn said_in_answer(answer: &mut Answer) -> Said<'_> {
         | Answer::Holds(_)
         | Answer::Grants(_)
         | Answer::Probe(_)
+        | Answer::Pin(_)
+        | Answer::Submitted(_)
+        | Answer::Barrier(_)
+        | Answer::Frozen(_)
         | Answer::History(_) => Said::default(),
     }
 }

@@ -7,23 +7,29 @@
 //! A test can script a world with methods such as [`World::add`], [`World::write`], [`World::run_for`] and
 //! [`World::split`]. `World::swarm` drives it randomly instead.
 
+mod buckets;
+mod disasters;
 mod events;
 mod folders;
 mod forging;
+mod holding;
 mod host;
 mod locks;
 mod looks;
 mod lying;
 mod messages;
 mod model;
+mod ordering;
 mod owners;
 mod perform;
 mod placing;
 mod promises;
 mod rot;
+mod strong;
 mod swarm;
 mod transfers;
 
+pub use buckets::Found;
 pub use folders::Again;
 pub use model::{Model, Settings};
 
@@ -32,6 +38,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use gossip_cdn_protocol::history::epoch::MAX_VOTERS;
+use gossip_cdn_protocol::history::tail::Retention;
 use gossip_cdn_protocol::io::{Counters, MemberView, Reply};
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::calls::ClientCall;
@@ -50,6 +57,7 @@ use crate::meter::Report;
 use crate::network::{Cut, Network, Weather};
 use crate::plant::Plant;
 use crate::quorum::Quorums;
+use crate::report::Coverage;
 use crate::transcript::Transcript;
 use crate::watch::Watch;
 use events::{Arrived, Event, Generation};
@@ -119,6 +127,7 @@ pub struct World {
     hosts: Vec<Host>,
     addresses: BTreeMap<String, usize>,
     network: Network,
+    held: holding::Held,
     /// Addresses that no host has any more.
     vacant: Vec<String>,
     moved: u64,
@@ -127,6 +136,13 @@ pub struct World {
     checker: Checker,
     chronicle: Chronicle,
     quorums: Quorums,
+    ordering: ordering::Ordering,
+    coverage: Coverage,
+    retention: Retention,
+    /// Recoveries that were begun and have founded nothing. They may have left voters that do not vote.
+    open_recoveries: usize,
+    /// Hosts may found a history when a request needs one.
+    is_standalone: bool,
     placed: placing::Placed,
     /// Follows the causal messages of clients, if a test asks for it.
     broadcasts: Option<Broadcasts>,
@@ -158,6 +174,8 @@ pub struct World {
     transcript: Transcript,
     /// Replies that no client has looked at yet.
     replies: BTreeMap<ClientCall, Reply>,
+    /// The same for reads.
+    found: BTreeMap<ClientCall, Found>,
     promises: BTreeMap<ClientCall, promises::Promise>,
     tried: u64,
     /// Milliseconds by which all wall clocks jumped ahead together.
@@ -181,6 +199,7 @@ impl World {
         let plan = plan(&mut rng);
         Self {
             network: Network::new(plan.weather),
+            held: holding::Held::default(),
             transcript: Transcript::new(settings.trace),
             settings,
             plan,
@@ -199,6 +218,11 @@ impl World {
             checker: Checker::default(),
             chronicle: Chronicle::default(),
             quorums: Quorums::default(),
+            ordering: ordering::Ordering::default(),
+            coverage: Coverage::default(),
+            retention: Retention::default(),
+            open_recoveries: 0,
+            is_standalone: false,
             placed: placing::Placed::default(),
             broadcasts: None,
             invitation: None,
@@ -217,6 +241,7 @@ impl World {
             client: Client::default(),
             tally: Tally::default(),
             replies: BTreeMap::new(),
+            found: BTreeMap::new(),
             promises: BTreeMap::new(),
             tried: 0,
             leaped: 0,
@@ -305,7 +330,8 @@ impl World {
     }
 
     /// Sets whether only the reserve is free on a host's disk.
-    pub fn run_short(&self, host: usize, is_short: bool) {
+    pub fn run_short(&mut self, host: usize, is_short: bool) {
+        self.checker.was_short |= is_short;
         self.hosts[host].disk.run_short(is_short);
     }
 
@@ -414,6 +440,11 @@ impl World {
         self.leaped += millis;
         self.hosts.iter_mut().for_each(|host| host.skew += millis);
         self.note(None, format_args!("{} days pass", millis / 86_400_000));
+    }
+
+    /// What has happened to strong buckets.
+    pub fn coverage(&self) -> Coverage {
+        self.coverage
     }
 
     pub(crate) fn tally(&self) -> &Tally {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use gossip_cdn_protocol::Command;
-use gossip_cdn_protocol::io::{Reply, WriteError, Written};
+use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError, Written};
 use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World, key};
 
@@ -16,6 +17,8 @@ fn voters() -> World {
     world.acquainted(3);
     world.run_for(10 * SECOND);
     assert_eq!(world.voters(0), 3);
+    assert!(write(&mut world, 0, Wish::make_bucket()).is_ok());
+    world.run_for(SECOND);
     world
 }
 
@@ -77,8 +80,12 @@ fn the_second_copy_of_a_delete_does_not_end_the_next_lock() {
 #[test]
 fn a_later_plain_write_at_the_same_node_does_not_swallow_a_conditional_one() {
     let mut world = voters();
+    world.hold(1, Kind::History);
+    world.deafen(1);
     let call = world.write(1, take(1));
+    world.run_for(SECOND / 10);
     let plain = write(&mut world, 1, Wish::put_key("lock", 2, 10)).unwrap();
+    world.release(1, Kind::History);
     assert!(plain.version > result(reply(&mut world, call)).unwrap().unwrap().version);
     assert_held_by(&mut world, 1);
     assert!(world.record(0, key("lock")).version(plain.version).is_some(), "the loser is kept");
@@ -87,7 +94,7 @@ fn a_later_plain_write_at_the_same_node_does_not_swallow_a_conditional_one() {
 #[test]
 fn a_retry_gets_the_answer_of_its_first_attempt_whatever_was_written_since() {
     let mut world = voters();
-    let first = write(&mut world, 0, take(1).named("a")).unwrap();
+    let first = Written { is_repeat: true, ..write(&mut world, 0, take(1).named("a")).unwrap() };
     assert_eq!(write(&mut world, 1, take(1).named("a")).unwrap(), first);
     write(&mut world, 1, take(2).named("b")).unwrap_err();
     write(&mut world, 2, Wish::delete(key("lock")).over(take(1).hash()).named("c")).unwrap();
@@ -115,10 +122,15 @@ fn a_crash_at_any_moment_leaves_one_decision_and_its_bytes() {
 #[test]
 fn a_minority_changes_nothing_once_it_knows_and_keeps_what_it_has_sent_before() {
     let mut world = voters();
+    world.hold(0, Kind::Submit);
+    let call = world.write(2, take(1));
+    world.run_for(SECOND / 10);
     let cut = world.split([2]);
-    assert_eq!(write(&mut world, 2, take(1)), Err(WriteError::Undecided));
+    assert_eq!(write(&mut world, 2, Wish::put_key("other", 2, 10).over(None)), Err(WriteError::NoSecondCopy));
+    assert_eq!(result(reply(&mut world, call)), Some(Err(WriteError::Undecided)));
+    world.release(0, Kind::Submit);
     world.run_for(20 * SECOND);
-    assert_eq!(write(&mut world, 2, Wish::put_key("other", 2, 10).over(None)), Err(WriteError::NoMajority));
+    assert_eq!(write(&mut world, 2, Wish::put_key("other", 2, 10).over(None)), Err(WriteError::Unavailable(Unavailable::NoMajority)));
     world.crash(2, Unsynced::Keep(0));
     world.start(2);
     world.mend(cut);
@@ -127,11 +139,13 @@ fn a_minority_changes_nothing_once_it_knows_and_keeps_what_it_has_sent_before() 
 }
 
 #[test]
-fn a_client_that_cannot_wait_still_keeps_the_bytes_until_its_message_does() {
+fn a_client_that_cannot_wait_still_keeps_the_bytes_until_its_slot_is_decided() {
     let mut world = voters();
+    (0..3).for_each(|host| world.hold(host, Kind::History));
     let call = world.write(1, take(1));
     world.ask(1, Command::Conclude);
     assert_eq!(result(reply(&mut world, call)), Some(Err(WriteError::Undecided)));
+    (0..3).for_each(|host| world.release(host, Kind::History));
     assert_held_by(&mut world, 1);
 }
 

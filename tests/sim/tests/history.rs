@@ -87,7 +87,7 @@ fn a_coordinator_without_room_on_its_disk_is_replaced_and_has_everything_when_th
     (0..3).for_each(|host| _ = say_all(&mut world, host));
     world.run_for(seconds(2));
     let coordinator = world.coordinator().expect("somebody coordinates");
-    world.run_short(coordinator, true);
+    world.fill(coordinator, true);
     let others = (0..3).filter(|host| *host != coordinator);
     let calls: Vec<ClientCall> =
         others.flat_map(|host| CHANNELS.map(|channel| world.say(host, channel, Some(seconds(30))).expect("it runs"))).collect();
@@ -97,7 +97,7 @@ fn a_coordinator_without_room_on_its_disk_is_replaced_and_has_everything_when_th
         assert!(matches!(reply, Some(Reply::Say(Ok(Said { standing: Standing::Delivered(_) | Standing::Ordered(_), .. })))), "{reply:?}");
     }
     assert!(world.history_gap().is_some(), "it lacks them");
-    world.run_short(coordinator, false);
+    world.fill(coordinator, false);
     world.run_for(seconds(20));
     assert_all_alike(&world);
 }
@@ -280,28 +280,27 @@ fn of_three_nodes_the_last_gets_a_message_soon_though_its_sender_died() {
     }
 }
 
-/// Four nodes vote, and two of them die one after the other. Only three of four, or two of three, are a majority.
+/// Two voters die one after the other. The first loses its vote if three others remain, or if an operator forgets it.
 #[test]
-fn who_is_forgotten_leaves_a_majority_to_the_others_and_votes_again_when_it_comes_back() {
-    for is_forgotten in [false, true] {
-        let mut world = voters(4);
-        world.crash(3, Unsynced::KeepAll);
+fn who_is_gone_or_forgotten_leaves_a_majority_to_the_others_and_votes_again_when_it_comes_back() {
+    for (count, is_forgotten, left) in [(4, false, 3), (4, true, 3), (3, false, 3), (3, true, 2)] {
+        let mut world = voters(count);
+        world.crash(count - 1, Unsynced::KeepAll);
         world.run_for(seconds(60));
         if is_forgotten {
-            let call = world.ask(0, Command::Forget(world.id(3)));
+            let call = world.ask(0, Command::Forget(world.id(count - 1)));
             world.run_for(seconds(30));
             assert!(matches!(call.and_then(|call| world.reply(call)), Some(Reply::Forget(Ok(_)))));
         }
         world.run_for(seconds(60));
-        assert!((0..3).all(|host| world.voters(host) == if is_forgotten { 3 } else { 4 }), "{:?}", world.failure());
-        world.crash(2, Unsynced::KeepAll);
-        let call = world.say(1, Channel::Ordered, Some(seconds(60))).expect("it runs");
+        assert!((0..count - 1).all(|host| world.voters(host) == left), "{:?}", world.failure());
+        world.crash(count - 2, Unsynced::KeepAll);
+        let call = world.say(0, Channel::Ordered, Some(seconds(60))).expect("it runs");
         world.run_for(seconds(60));
-        let is_ordered = has_number(world.reply(call).as_ref());
-        assert_eq!(is_ordered, is_forgotten);
-        (2..4).for_each(|host| world.start(host));
+        assert_eq!(has_number(world.reply(call).as_ref()), count == 4);
+        (count - 2..count).for_each(|host| world.start(host));
         world.run_for(seconds(60));
-        assert!((0..4).all(|host| world.voters(host) == 4), "{:?}", world.failure());
+        assert!((0..count).all(|host| world.voters(host) == count), "{:?}", world.failure());
         assert_all_alike(&world);
     }
 }

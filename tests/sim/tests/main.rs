@@ -15,4 +15,5 @@ mod owners;
 mod placement;
 mod scenarios;
 mod second_copy;
+mod strong;
 mod swarm;

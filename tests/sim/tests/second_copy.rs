@@ -39,10 +39,10 @@ fn upload(world: &mut World, wish: Wish) -> ClientCall {
     world.ask(0, Command::Replicate(written.blob, written.version)).expect("the host runs")
 }
 
-/// The simulated time until the wait succeeds.
-fn replicated(world: &mut World, call: ClientCall) -> Duration {
+/// The simulated time until the wait succeeds with that many copies.
+fn replicated(world: &mut World, call: ClientCall, copies: usize) -> Duration {
     let (reply, time) = await_reply(world, call);
-    assert_eq!(reply, Reply::Replicated(true));
+    assert_eq!(reply, Reply::Replicated(Some(copies)));
     time
 }
 
@@ -52,7 +52,7 @@ fn another_node_keeps_the_payload_at_the_reply_whether_or_not_the_writer_is_a_ke
         let mut world = network(nodes, copies);
         for n in 0..12 {
             let call = upload(&mut world, Wish::put(Some(blob(n)), n, 1 << 20));
-            replicated(&mut world, call);
+            replicated(&mut world, call, 2);
             assert!(world.keeping(blob(n)).iter().any(|host| *host != 0), "blob {n} with {nodes} nodes");
         }
     }
@@ -71,7 +71,7 @@ fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
     for (case, world) in cases.into_iter().chain([("guest", &mut with_guest)]) {
         world.run_for(seconds(15));
         let call = upload(world, Wish::put(Some(blob(1)), 1, 1 << 20));
-        assert_eq!(world.reply(call), Some(Reply::Replicated(true)), "{case}");
+        assert_eq!(world.reply(call), Some(Reply::Replicated(Some(1))), "{case}");
     }
 }
 
@@ -80,7 +80,7 @@ fn another_node_takes_the_place_of_a_keeper_that_has_just_died() {
     let mut world = network(3, 2);
     world.crash(1, Unsynced::KeepAll);
     let calls: Vec<_> = (0..12).map(|n| upload(&mut world, Wish::put(Some(blob(n)), n, 1000))).collect();
-    calls.into_iter().for_each(|call| _ = replicated(&mut world, call));
+    calls.into_iter().for_each(|call| _ = replicated(&mut world, call, 2));
     assert!((0..12).all(|n| world.keeping(blob(n)).contains(&2)));
 }
 
@@ -89,7 +89,7 @@ fn the_wait_for_the_only_peer_ends_when_it_is_declared_dead_and_not_before() {
     let mut world = network(2, 3);
     world.crash(1, Unsynced::KeepAll);
     let call = upload(&mut world, Wish::put(Some(blob(1)), 1, 1000));
-    replicated(&mut world, call);
+    replicated(&mut world, call, 1);
     assert!(world.members(0).iter().all(|view| view.is_self || !view.member.state.is_live()));
 }
 
@@ -101,7 +101,7 @@ fn the_wait_fails_if_a_live_peer_gets_no_copy_and_a_larger_payload_gets_more_tim
         world.give(1, 1);
         let call = upload(&mut world, Wish::put(Some(blob(1)), 1, size));
         let (reply, time) = await_reply(&mut world, call);
-        assert_eq!((reply, time.as_secs()), (Reply::Replicated(false), timeout));
+        assert_eq!((reply, time.as_secs()), (Reply::Replicated(None), timeout));
     }
 }
 
@@ -111,7 +111,7 @@ fn a_node_that_stops_does_not_report_a_copy_that_it_has_not_seen() {
     let waiting = upload(&mut world, Wish::put(Some(blob(1)), 1, 1 << 30));
     world.ask(0, Command::Conclude);
     let late = upload(&mut world, Wish::put(Some(blob(2)), 2, 1 << 30));
-    assert_eq!([waiting, late].map(|call| world.reply(call)), [Some(Reply::Replicated(false)), Some(Reply::Replicated(false))]);
+    assert_eq!([waiting, late].map(|call| world.reply(call)), [Some(Reply::Replicated(None)), Some(Reply::Replicated(None))]);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn overwritten_versions_are_confirmed_by_the_copy_of_their_successor() {
         for reply in replies {
             let Reply::Write(Ok(written)) = reply else { panic!("not written") };
             let call = world.ask(0, Command::Replicate(written.blob, written.version)).expect("the host runs");
-            replicated(&mut world, call);
+            replicated(&mut world, call, 2);
             assert!(world.keeping(blob(1)).iter().any(|host| *host != 0));
         }
     }
@@ -133,6 +133,6 @@ fn overwritten_versions_are_confirmed_by_the_copy_of_their_successor() {
 fn blobs_with_the_same_bytes_are_all_confirmed_when_the_bytes_arrive() {
     let mut world = network(2, 0);
     let [first, second] = [1, 2].map(|n| upload(&mut world, Wish::put(Some(blob(n)), 1, 12 << 20)));
-    replicated(&mut world, first);
-    assert!(replicated(&mut world, second) < Duration::from_millis(50), "it does not wait for the next request");
+    replicated(&mut world, first, 2);
+    assert!(replicated(&mut world, second, 2) < Duration::from_millis(50), "it does not wait for the next request");
 }

@@ -2,10 +2,11 @@
 //! batches (accept, or Update), and counts the votes until it has a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{
-    Accepted, AfterOrdered, BATCH_BUDGET, Ballot, Batch, COMMIT_DELAY, Entry, HistoryChange, MAX_BATCH, MAX_ELECTION_TIMEOUT, Ordered,
-    OrderedEffect, Ready, Step, Vote,
+    Accepted, AfterOrdered, BATCH_BUDGET, Ballot, Batch, COMMIT_DELAY, Entry, HistoryChange, LAG_PAUSE, MAX_BATCH, MAX_ELECTION_TIMEOUT,
+    Ordered, OrderedEffect, Ready, Step, Vote,
 };
 use crate::history::transaction::Signal;
 use crate::model::ids::NodeId;
@@ -36,6 +37,8 @@ pub(super) struct Coordinator {
     decided: u64,
     /// The last decided slot, until its Commit is sent; and how long the Commit waits for an Update to go along with.
     pub(super) untold: Option<(u64, Instant)>,
+    /// The voters that could not vote on the present step yet, and when to ask each again.
+    pub(super) lagging: BTreeMap<NodeId, Instant>,
     /// When the present Start or Update was sent.
     asked: Instant,
     /// When to roll back if there is no majority.
@@ -61,7 +64,26 @@ impl Ordered {
                 }
             }
             Vote::Ahead { decided } if decided > self.decided => out.push(OrderedEffect::Behind(from, decided)),
-            Vote::Ahead { .. } | Vote::Behind | Vote::Taken => {}
+            Vote::Behind => {
+                if let Some(coordinator) = self.coordinator.as_mut().filter(|_| self.epoch.voters.contains(&from)) {
+                    coordinator.lagging.insert(from, now + LAG_PAUSE);
+                }
+            }
+            Vote::Ahead { .. } | Vote::Taken => {}
+        }
+    }
+
+    /// Repeats the present step to the voters that were behind. Their votes may be needed for a majority.
+    pub(super) fn ask_lagging_again(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
+        let Some(Coordinator { ballot, phase, lagging, .. }) = &mut self.coordinator else { return };
+        for (voter, _) in lagging.extract_if(.., |_, at| *at <= now) {
+            let step = match phase {
+                // No other node may hear of a ballot before it is durable here.
+                Phase::Starting(confirmed) if confirmed.contains(&self.me) => Step::Start { ballot: *ballot, slot: self.decided + 1 },
+                Phase::Updating { slot, batch, .. } => Step::Update { ballot: *ballot, slot: *slot, batch: batch.clone(), commit: false },
+                Phase::Starting(_) | Phase::Steady => continue,
+            };
+            out.push(OrderedEffect::Ask(voter, step));
         }
     }
 
@@ -100,7 +122,8 @@ impl Ordered {
         }
         let (slot, batch) = (*slot, batch.clone());
         self.step = self.step.max(now.since(coordinator.asked));
-        coordinator.untold = Some((slot, now + COMMIT_DELAY));
+        // Readers and writers at other nodes wait for the Commit of outcomes.
+        coordinator.untold = Some((slot, now + if batch.outcomes().is_some() { Duration::ZERO } else { COMMIT_DELAY }));
         if batch.next_epoch(&self.epoch).is_some() {
             // Send the Commit now, so that a voter that loses its vote gets it too.
             self.tell_commit(out);
@@ -141,8 +164,8 @@ impl Ordered {
         let ballot = Ballot { round, node: self.me };
         let phase = Phase::Starting(BTreeSet::new());
         let (epoch, reported, decided) = (self.epoch.number, BTreeMap::new(), self.decided);
-        self.coordinator =
-            Some(Coordinator { ballot, epoch, phase, reported, decided, untold: None, asked: now, until: now + MAX_ELECTION_TIMEOUT });
+        let (lagging, until) = (BTreeMap::new(), now + MAX_ELECTION_TIMEOUT);
+        self.coordinator = Some(Coordinator { ballot, epoch, phase, reported, decided, untold: None, lagging, asked: now, until });
         (self.seen, self.promised, self.followed, self.ballot_at) = (Some(ballot), Some(ballot), None, None);
         self.own_slots = 0;
         self.transaction.on_signal(Signal::StartTransactionSent, now);
@@ -182,19 +205,26 @@ impl Ordered {
             }
             return;
         }
-        let ballot = coordinator.ballot;
         let reported = coordinator.reported.get(&slot).map(|accepted| accepted.batch.clone());
+        if reported.is_none() && self.has_writes && self.is_turn_of_writes {
+            return;
+        }
         let batch = reported.unwrap_or_else(|| self.form(ready));
         if batch.entries.is_empty() {
             self.transaction.on_nothing_to_propose(now);
             return;
         }
-        let mut commit = false;
-        if let Some(coordinator) = &mut self.coordinator {
-            commit = coordinator.untold.take().is_some_and(|(untold, _)| untold + 1 == slot);
-            coordinator.phase = Phase::Updating { slot, batch: batch.clone(), received: BTreeSet::new() };
-            (coordinator.asked, coordinator.until) = (now, now + self.silence.max(self.step) * 2);
-        }
+        self.propose(now, batch, out);
+    }
+
+    /// Asks the voters to accept a batch for the next slot.
+    pub(super) fn propose(&mut self, now: Instant, batch: Batch, out: &mut Vec<OrderedEffect>) {
+        let Some(coordinator) = &mut self.coordinator else { return };
+        let (ballot, slot) = (coordinator.ballot, self.decided + 1);
+        let commit = coordinator.untold.take().is_some_and(|(untold, _)| untold + 1 == slot);
+        coordinator.phase = Phase::Updating { slot, batch: batch.clone(), received: BTreeSet::new() };
+        (coordinator.asked, coordinator.until) = (now, now + self.silence.max(self.step) * 2);
+        coordinator.lagging.clear();
         self.transaction.on_signal(Signal::UpdateRemoteNodes, now);
         let accepted = Accepted { ballot, batch: batch.clone() };
         self.accepted.insert(slot, accepted.clone());

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::epoch::Epoch;
 use crate::history::message::Message;
+use crate::history::outcome::Outcomes;
 use crate::model::ids::NodeId;
 
 /// The coordinator that proposes, and the round of its attempt. A greater ballot takes over.
@@ -27,6 +28,8 @@ pub enum Entry {
     Message(Message),
     /// The voters from the next slot on. Always the last entry of its batch.
     Epoch(Epoch),
+    /// The results of ordered writes. Always the only entry of its batch.
+    Outcomes(Outcomes),
 }
 
 /// What one slot decides.
@@ -64,7 +67,7 @@ impl Batch {
     pub fn next_epoch(&self, epoch: &Epoch) -> Option<Epoch> {
         match self.entries.last() {
             Some(Entry::Epoch(next)) if epoch.may_become(next) => Some(next.clone()),
-            Some(Entry::Epoch(_) | Entry::Message(_)) | None => None,
+            Some(Entry::Epoch(_) | Entry::Message(_) | Entry::Outcomes(_)) | None => None,
         }
     }
 
@@ -72,13 +75,24 @@ impl Batch {
     pub fn messages(&self) -> impl Iterator<Item = &Message> {
         self.entries.iter().filter_map(|entry| match entry {
             Entry::Message(message) => Some(message),
-            Entry::Epoch(_) => None,
+            Entry::Epoch(_) | Entry::Outcomes(_) => None,
         })
     }
 
-    /// How many bytes its messages take in a call to another node; see [`Message::length`].
+    /// Its outcomes, if it is a slot of ordered writes.
+    pub fn outcomes(&self) -> Option<&Outcomes> {
+        if let [Entry::Outcomes(outcomes)] = &self.entries[..] { Some(outcomes) } else { None }
+    }
+
+    /// The nodes whose clients sent its messages or writes.
+    pub fn origins(&self) -> impl Iterator<Item = NodeId> {
+        let outcomes = self.outcomes().into_iter().flat_map(|outcomes| &outcomes.list);
+        self.messages().map(|message| message.id.origin).chain(outcomes.map(|outcome| outcome.origin))
+    }
+
+    /// How many bytes its messages or outcomes take in a call to another node; see [`Message::length`].
     pub fn length(&self) -> usize {
-        self.messages().map(Message::length).sum()
+        self.outcomes().map_or_else(|| self.messages().map(Message::length).sum(), Outcomes::weight)
     }
 }
 

@@ -132,6 +132,7 @@ impl Net {
             }
             OrderedEffect::Behind(whom, slot) => self.parcels.push(Parcel::History { to: from, from: self.place_of(whom), slot }),
             OrderedEffect::Reached(..) => {}
+            OrderedEffect::Skipping(_) | OrderedEffect::Skipped(_) => panic!("no slot of messages is ever skipped"),
             OrderedEffect::Decided(slot, batch) => {
                 let here = &mut self.places[from];
                 assert_eq!(slot, here.told + 1, "each slot is reported once, in order");

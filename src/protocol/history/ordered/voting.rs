@@ -3,9 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    Accepted, AfterOrdered, Ballot, Batch, HistoryChange, MAX_AHEAD, Ordered, OrderedEffect, PARTICIPATION, Step, TAKEOVER_SLOTS, Vote,
-};
+use super::{Accepted, AfterOrdered, Ballot, Batch, HistoryChange, Ordered, OrderedEffect, PARTICIPATION, Step, TAKEOVER_SLOTS, Vote};
 use crate::history::transaction::Signal;
 use crate::model::calls::PeerCall;
 use crate::model::ids::NodeId;
@@ -97,7 +95,7 @@ impl Ordered {
             // A node that proposes for a slot knows all slots before it.
             out.push(OrderedEffect::Behind(ballot.node, slot - 1));
         }
-        if slot > self.decided + MAX_AHEAD as u64 {
+        if slot > self.decided + self.window {
             out.push(OrderedEffect::Answer(call, Vote::Behind));
             return;
         }
@@ -130,9 +128,9 @@ impl Ordered {
             && (accepted.ballot == ballot || is_planted(Bug::CommitOfAnyBatch))
         {
             let batch = accepted.batch.clone();
-            // A voter becomes the coordinator when it is the only one that has messages. Old slots that it fetches to
+            // A voter becomes the coordinator when it is the only one with messages or writes. Old slots that it fetches to
             // catch up do not count.
-            self.own_slots += u32::from(batch.messages().next().is_some());
+            self.own_slots += u32::from(batch.origins().next().is_some() && (self.has_writes || batch.outcomes().is_none()));
             self.decide(now, self.decided + 1, batch, out);
         }
         if self.own_slots >= TAKEOVER_SLOTS && self.coordinator.is_none() && self.may_start() {

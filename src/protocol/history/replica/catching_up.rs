@@ -13,13 +13,14 @@ impl Replica {
     /// An exchange showed that another node's fingerprint differs. `head` is that node's history.
     pub fn on_differ(&mut self, world: &mut World<'_>, from: NodeId, head: Head, out: &mut Vec<Effect>) {
         if self.founding.is_some_and(|founding| founding == head.founding) {
+            self.progress.rivals.remove(&from);
             if let Some(full) = self.asking.on_differ(from).filter(|_| !self.joining) {
                 let known = self.known(full, world.now.instant);
                 let questions = self.asking.begin(BTreeSet::from([from]), false, &known, world.now.instant);
                 self.put(questions, world.now.instant, out);
             }
         } else {
-            self.on_head(from, head, out);
+            self.on_head(world, from, head, out);
         }
         self.advance(world, out);
     }
@@ -28,6 +29,7 @@ impl Replica {
     pub fn on_equal(&mut self, from: NodeId) {
         self.asking.on_equal(from);
         self.forks.on_equal(from);
+        self.progress.rivals.remove(&from);
     }
 
     /// This node hears from others again, after a silence that is longer than it takes to call a node dead.

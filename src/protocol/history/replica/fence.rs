@@ -29,7 +29,6 @@ use crate::history::ordered;
 use crate::history::rpc::{HistoryAnswer, HistoryCall, Part, Traces};
 use crate::model::ids::NodeId;
 use crate::model::time::WallTime;
-use crate::planted::{Bug, is_planted};
 
 /// The ids under which messages are a node's own. If the disk does not know the node's key, this is the first run
 /// under that key, and the stored messages were sent under the key before it.
@@ -137,8 +136,7 @@ impl Replica {
                 let mut frontier = self.causal.frontier_of_ordered();
                 frontier.newest.extend(before);
                 let message = Message { id, frontier, media_type, body, sent };
-                // A conditional write names bytes and versions that this node could still lose in a crash.
-                if self.may_tell_early(id) && (!message.is_internal() || is_planted(Bug::ProposedEarly)) {
+                if self.may_tell_early(id) {
                     self.ordered.on_message(message.clone(), world.now.instant);
                 }
                 let changes = self.keep(message.clone());
@@ -220,7 +218,7 @@ impl Replica {
     pub(super) fn speak(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         (self.speech.silent, self.speech.releasing) = (false, false);
         self.speech.withheld.clear();
-        self.ordered.set_silent(false);
+        self.update_candidacy(world, out);
         for message in std::mem::take(&mut self.speech.ordered) {
             self.ordered.on_message(message, world.now.instant);
         }
@@ -266,7 +264,7 @@ impl Replica {
                 let vote = ballot.filter(|_| !self.ordered.has_voted(*ballot, *slot));
                 names.find_map(|id| self.denial_of_name(id)).or(vote.map(Conflict::UnknownVote))
             }
-            Part::Number(_) | Part::List(..) => None,
+            Part::Outcome(..) | Part::Number(_) | Part::List(..) => None,
         }
     }
 

@@ -9,6 +9,7 @@
 //! 2. If the two nodes have different links for that slot, a binary search finds the first slot that differs. Each call
 //!    and each answer carries a link, so both nodes learn the result.
 //! 3. A fork is only reported to the operator. The node keeps running, because otherwise a lying peer could stop it.
+//! 4. The hashes cover messages and epochs, but not the outcomes of writes. The search stops at a slot that was deleted.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +62,12 @@ impl Forks {
     pub(super) fn on_decided(&mut self, batch: &Batch) {
         self.last = self.last.then(batch);
         self.unwritten.insert(self.last.slot, self.last);
+    }
+
+    /// The slots up to that one are passed over.
+    pub(super) fn on_skipped(&mut self, slot: u64) {
+        self.last.slot = slot;
+        self.unwritten.insert(slot, self.last);
     }
 
     /// The decision of that slot is durable.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::routing::told_directly;
 use super::{Effect, FAN_OUT, HistoryPurpose, Network, Replica, Then, World};
 use crate::history::causal::{TOLD_BUDGET, Tell};
 use crate::history::message::MessageId;
@@ -19,6 +20,8 @@ use crate::planted::{Bug, is_planted};
 /// it has not met. All origins are in what nodes compare, and their newest messages are in the next frontier. Invented
 /// origins must not fill either.
 const MOST_STRANGERS: usize = 512;
+/// A learner may become a voter if it is at most this many slots behind. Under steady writes it never has them all.
+const MOST_LAG: u64 = 1024;
 
 impl Replica {
     /// Whether this node takes messages of that origin, whichever node sends them.
@@ -52,8 +55,12 @@ impl Replica {
                 self.tell(from, waiting);
                 Some(HistoryAnswer::Told(answer))
             }
-            // A silent node does not vote, because it may have forgotten an earlier vote.
-            Ask::Step(Step::Start { .. } | Step::Update { .. }) if self.is_silent() => Some(HistoryAnswer::Vote(Vote::Behind)),
+            Ask::Step(Step::Start { slot, .. } | Step::Update { slot, .. }) if self.abstains() || self.is_swamped() => {
+                if slot > self.ordered.decided() + 1 && !self.is_silent() {
+                    self.asking.on_ahead(from);
+                }
+                Some(HistoryAnswer::Vote(Vote::Behind))
+            }
             Ask::Seal(_) if self.is_silent() => Some(HistoryAnswer::Busy),
             Ask::Step(step) => {
                 self.with_ordered(world, out, |ordered, now, _, out| ordered.on_step(now, from, call, step, out));
@@ -80,7 +87,7 @@ impl Replica {
                 })
             }
             Ask::Promote(slot) => {
-                if slot >= self.ordered.decided() && self.causal.epoch().voters.contains(&self.me) {
+                if slot + MOST_LAG >= self.ordered.decided() && self.causal.epoch().voters.contains(&self.me) {
                     self.reconfiguration.on_candidate(from, world.now.instant);
                     self.seek_at = world.now.instant;
                 }
@@ -111,7 +118,7 @@ impl Replica {
             return;
         }
         if let Some(HistoryAnswer::Elsewhere(Some(head))) = answer {
-            self.on_head(from, head, out);
+            self.on_head(world, from, head, out);
         }
         match (purpose, answer) {
             (HistoryPurpose::News, answer) => {
@@ -120,7 +127,7 @@ impl Replica {
                     self.on_news(world, from, News { tell, slots: BTreeMap::new() }, out);
                 }
             }
-            (HistoryPurpose::Step, Some(HistoryAnswer::Vote(vote))) => {
+            (HistoryPurpose::Step, Some(HistoryAnswer::Vote(vote) | HistoryAnswer::VoteAtReserve(vote))) => {
                 self.with_ordered(world, out, |ordered, now, ready, out| ordered.on_vote(now, from, vote, ready, out));
             }
             (HistoryPurpose::Versions(session), Some(HistoryAnswer::Versions(known))) => {
@@ -131,7 +138,9 @@ impl Replica {
             }
             (HistoryPurpose::Versions(session), _) => self.asking.on_versions(session, from, None),
             (HistoryPurpose::Page(session), Some(HistoryAnswer::Update(update))) => {
-                let news = update.pieces.into_iter().map(|piece| self.on_piece(world, piece, out)).filter(|moved| *moved).count();
+                let takes_holes = self.takes_state_from(world.network, from);
+                let pieces = update.pieces.into_iter().filter(|piece| takes_holes || !matches!(piece, Piece::Hole { .. }));
+                let news = pieces.map(|piece| self.on_piece(world, piece, out)).filter(|moved| *moved).count();
                 self.ordered.transaction.on_signal(Signal::UpdateByRequestReceived, world.now.instant);
                 self.asking.on_page(session, from, update.next, news > 0);
             }
@@ -164,11 +173,12 @@ impl Replica {
         let News { mut tell, slots } = news;
         tell.messages.retain(|message| self.lift_fence(message.id.origin, world.network));
         for (slot, batch) in slots {
-            if slot > self.ordered.decided() + 1 {
+            if slot > self.ordered.decided() + 1 || self.is_swamped() {
                 self.asking.on_ahead(from);
             } else if slot > self.ordered.decided() {
                 // This slot is new here, so this node passes it on once.
-                for peer in world.network.few(FAN_OUT, world.rng).into_iter().filter(|peer| *peer != from) {
+                let peers = if told_directly(world, &batch).is_some() { vec![] } else { world.network.few(FAN_OUT, world.rng) };
+                for peer in peers.into_iter().filter(|peer| *peer != from) {
                     self.send_queue.decided(peer, slot, &batch);
                 }
                 self.on_piece(world, Piece::Slot(slot, batch), out);
@@ -210,6 +220,13 @@ impl Replica {
                 let before = self.ordered.decided();
                 self.with_ordered(world, out, |ordered, now, _, out| ordered.on_decided(now, slot, batch, out));
                 self.ordered.decided() > before
+            }
+            Piece::Hole { first, last } => {
+                let is_next = (first..=last).contains(&(self.ordered.decided() + 1));
+                if is_next {
+                    self.with_ordered(world, out, |ordered, now, _, out| ordered.skip(now, last, out));
+                }
+                is_next
             }
         }
     }

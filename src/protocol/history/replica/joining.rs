@@ -3,17 +3,22 @@
 //!
 //! 1. Until the switch is on disk, the node neither sends nor accepts anything in the new history, and its copy of the
 //!    old history does not change.
-//! 2. Without an operator's command, a node leaves a history in only two cases:
-//!    - The history appears to be empty, and the node either created it or has checked with a quorum.
-//!    - Most of the initial voters have left the history, and this node has accepted and delivered nothing in it.
+//! 2. Without an operator's command, a node leaves a history in only three cases:
+//!    - The history yields to another one ([`Head::yields_to`]), and the node either created it or has checked with a
+//!      quorum.
+//!    - Most of the initial voters have left the history, and this node has accepted and delivered no message in it.
+//!    - A trusted node belongs to a later timeline of the history, so an operator has recovered the network.
 //! 3. A node never rejoins a history that it has left. Joining restarts its sequence numbers at 1, so rejoining would
 //!    reuse message ids.
 //! 4. If the creating node has already reached two other nodes, all three are voters from the start. Losing the
 //!    creating node then loses no delivered message, and the other two can continue without it.
+//! 5. If the creating node had records, the log does not tell them. Every other node then catches up on the records
+//!    before it judges a write or passes a barrier.
 
 use std::collections::BTreeMap;
 
 use rand::RngExt;
+use uuid::Uuid;
 
 use super::{Effect, FAN_OUT, Replica, Then, World};
 use crate::history::disk::{Founding, HistoryChange, Owner};
@@ -21,11 +26,16 @@ use crate::history::message::{Channel, Frontier, Message, MessageId};
 use crate::history::rpc::Head;
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
+use crate::planted::{Bug, is_planted};
+
+fn new_id(world: &mut World<'_>) -> Uuid {
+    uuid::Builder::from_random_bytes(world.rng.random()).into_uuid()
+}
 
 impl Replica {
     /// Founds a history, unless this node belongs to one. Returns false if it waits until then to meet more nodes that
-    /// can vote from the beginning.
-    pub fn found(&mut self, world: &mut World<'_>, until: Instant, out: &mut Vec<Effect>) -> bool {
+    /// can vote from the beginning. `is_empty` says whether this node has no records.
+    pub fn found(&mut self, world: &mut World<'_>, until: Instant, is_empty: bool, out: &mut Vec<Effect>) -> bool {
         if self.founding.is_some() || self.joining {
             return true;
         }
@@ -35,9 +45,15 @@ impl Replica {
         if others.iter().flatten().count() < wanted && world.now.instant < until {
             return false;
         }
-        let id = uuid::Builder::from_random_bytes(world.rng.random()).into_uuid();
-        self.join(Founding { id, founder: self.me, others }, out);
+        self.join(Founding { id: new_id(world), founder: self.me, others, descent: None, began_empty: is_empty }, out);
         true
+    }
+
+    /// Leaves this node's history, whose majority is lost, and founds another one with the first of these `voters`.
+    /// With a `descent`, the nodes of the old history follow.
+    pub fn found_again(&mut self, world: &mut World<'_>, descent: Option<(Uuid, u16)>, voters: &[NodeId], out: &mut Vec<Effect>) {
+        let others = [0, 1].map(|place| voters.get(place).copied().filter(|_| place + 1 < self.reconfiguration.count()));
+        self.adopt(Founding { id: new_id(world), founder: self.me, others, descent, began_empty: false }, out);
     }
 
     /// An operator tells this node to leave its history for that one.
@@ -57,6 +73,7 @@ impl Replica {
         let own: Vec<Message> = self.own().cloned().collect();
         let (mut changes, mut renamed) = (vec![HistoryChange::Join(founding)], BTreeMap::new());
         changes.push(HistoryChange::Own(Owner { node: self.me, before: BTreeMap::new() }));
+        changes.extend((!founding.began_empty && founding.founder != self.me).then_some(HistoryChange::Lack(0)));
         for message in own {
             let sequence = next.entry((message.id.origin, message.id.channel)).or_default();
             *sequence += 1;
@@ -79,7 +96,7 @@ impl Replica {
         self.in_channels().filter(|message| self.owner.said(message.id)).chain(self.speech.messages()).chain(untold)
     }
 
-    pub(super) fn on_head(&mut self, from: NodeId, head: Head, out: &mut Vec<Effect>) {
+    pub(super) fn on_head(&mut self, world: &World<'_>, from: NodeId, head: Head, out: &mut Vec<Effect>) {
         if self.joining {
             return;
         }
@@ -87,23 +104,32 @@ impl Replica {
         if ours.founding == head.founding {
             return;
         }
-        // Of two histories, the same one yields on both sides.
-        let yields = |this: Head, to: Head| this.young && (!to.young || to.founding.id < this.founding.id);
+        if head.founding.succeeds(&ours.founding) {
+            if world.network.trusts(from) && !self.has_left(head.founding.id) && !is_planted(Bug::TimelineUnfenced) {
+                self.join(head.founding, out);
+            }
+            return;
+        }
         let epoch = ours.founding.epoch();
-        if yields(head, ours) {
+        if ours.founding.succeeds(&head.founding) || head.yields_to(&ours) {
             self.gone_over.remove(&from);
             return;
         }
         if epoch.voters.contains(&from) {
             self.gone_over.insert(from);
         }
-        // Too few are left there to go on, and this node knows of nothing that they did.
-        let is_abandoned = self.is_untouched() && epoch.is_majority(&self.gone_over);
+        // Too few are left there to go on, and this node knows of no message of theirs.
+        let is_abandoned = self.ordered.epoch().number == 1 && self.is_mute() && epoch.is_majority(&self.gone_over);
+        // A guest could invent a history in which it votes alone.
+        let yields = ours.yields_to(&head) && !head.unsure && (ours.young || world.network.trusts(from));
         // If this node has left the other history before, it has used its numbers there, and others may have delivered
         // the messages that have them.
-        if (is_abandoned || yields(ours, head)) && !self.has_left(head.founding.id) {
+        if (is_abandoned || yields) && !self.has_left(head.founding.id) {
             self.join(head.founding, out);
-        } else {
+        } else if !head.unsure {
+            if head.outranks(&ours) && world.network.trusts(from) {
+                self.progress.on_rival(from, world.now.instant);
+            }
             out.push(Effect::Apart(from, head.founding));
         }
     }

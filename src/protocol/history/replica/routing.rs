@@ -12,6 +12,11 @@ use crate::history::rpc::{Ask, HistoryAnswer};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
+/// The nodes that the coordinator itself tells of a slot; `None` if the slot spreads as a rumor.
+pub(super) fn told_directly(world: &World<'_>, batch: &Batch) -> Option<Vec<NodeId>> {
+    batch.outcomes().and_then(|_| world.network.all(TOLD_DIRECTLY))
+}
+
 impl Replica {
     pub(super) fn tell(&mut self, node: NodeId, tell: Tell) {
         if tell != (Tell { epoch: tell.epoch, ..Tell::default() }) {
@@ -111,8 +116,11 @@ impl Replica {
                 ordered::OrderedEffect::Behind(node, _) => self.asking.on_ahead(node),
                 ordered::OrderedEffect::Reached(slot, batch) => {
                     self.forks.on_decided(&batch);
+                    self.on_reached(world, slot, &batch, out);
                     self.delivery.on_decided(slot, batch);
                 }
+                ordered::OrderedEffect::Skipping(slot) => self.on_skipping(world, slot, out),
+                ordered::OrderedEffect::Skipped(slot) => self.on_durable(slot),
                 ordered::OrderedEffect::Decided(slot, batch) => self.on_decided(world, slot, &batch, out),
                 ordered::OrderedEffect::HandOver(node, messages) => self.ask(node, Ask::HandOver(messages), HistoryPurpose::HandOver, out),
             }
@@ -121,9 +129,12 @@ impl Replica {
 
     /// The decision of a slot is durable here.
     pub(super) fn on_decided(&mut self, world: &mut World<'_>, slot: u64, batch: &Batch, out: &mut Vec<Effect>) {
-        self.forks.on_durable(slot);
+        self.on_durable(slot);
         if self.ordered.is_coordinator() {
-            for peer in world.network.few(FAN_OUT, world.rng).into_iter().filter(|peer| !self.causal.epoch().voters.contains(peer)) {
+            let mut learners = told_directly(world, batch).unwrap_or_else(|| world.network.few(FAN_OUT, world.rng));
+            // The clients of these nodes wait for the slot.
+            learners.extend(batch.outcomes().into_iter().flat_map(|_| batch.origins()).collect::<BTreeSet<_>>());
+            for peer in learners.into_iter().filter(|peer| !self.causal.epoch().voters.contains(peer)) {
                 self.send_queue.decided(peer, slot, batch);
             }
         }

@@ -37,14 +37,14 @@ fn what_was_said_before_there_was_a_history_is_delivered_in_it() {
         [net.say(1, Channel::Causal), net.say(1, Channel::Ordered), net.say(2, Channel::Causal)].into_iter().flatten().collect();
     (0..2000).for_each(|_| net.step());
     assert!(net.histories().iter().all(BTreeSet::is_empty));
-    net.with(0, |replica, world, out| replica.found(world, Instant(0), out));
+    net.with(0, |replica, world, out| replica.found(world, Instant(0), true, out));
     net.until("all is delivered", |net| net.histories().iter().all(|history| *history == said));
 }
 
 #[test]
 fn a_founder_waits_for_two_that_vote_with_it_but_not_for_ever() {
     let mut net = Net::new(5, 3);
-    let found = |net: &mut Net, until| net.with(0, |replica, world, out| replica.found(world, until, out));
+    let found = |net: &mut Net, until| net.with(0, |replica, world, out| replica.found(world, until, true, out));
     net.crash(1);
     assert_eq!(found(&mut net, Instant(1)), Some(false));
     net.start(1);
@@ -59,7 +59,7 @@ fn a_founder_waits_for_two_that_vote_with_it_but_not_for_ever() {
 fn of_two_young_histories_the_smaller_stays_and_nothing_said_is_lost() {
     let mut net = Net::new(6, 4);
     for founder in [0, 2] {
-        net.with(founder, |replica, world, out| replica.found(world, Instant(0), out));
+        net.with(founder, |replica, world, out| replica.found(world, Instant(0), true, out));
         net.sync(founder, true);
     }
     let ids: Vec<_> = [0, 2].iter().filter_map(|place| net.hosts[*place].replica.as_ref()?.founding()).collect();
@@ -76,7 +76,7 @@ fn two_histories_with_messages_stay_apart_until_an_operator_joins_them() {
     for founder in [0, 1] {
         // It has not met the other one.
         net.crash(1 - founder);
-        net.with(founder, |replica, world, out| replica.found(world, Instant(0), out));
+        net.with(founder, |replica, world, out| replica.found(world, Instant(0), true, out));
         net.sync(founder, true);
         net.start(1 - founder);
         net.say(founder, Channel::Causal).expect("taken");

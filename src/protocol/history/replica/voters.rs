@@ -40,7 +40,12 @@ impl Replica {
     /// Whether this node is a learner that has caught up and may ask to become a voter.
     pub(super) fn seeks(&self) -> bool {
         let epoch = self.causal.epoch();
-        self.retires.is_none() && self.is_synchronised() && !epoch.voters.contains(&self.me) && !epoch.voters.is_empty()
+        self.wants_vote
+            && self.retires.is_none()
+            && self.is_synchronised()
+            && self.is_complete()
+            && !epoch.voters.contains(&self.me)
+            && !epoch.voters.is_empty()
     }
 
     /// A learner asks to become a voter. A voter arranges the next epoch.
@@ -58,6 +63,10 @@ impl Replica {
             if let Some(voter) = any.and(self.usher.take().filter(|usher| live.contains(usher)).or(any)) {
                 self.ask(voter, Ask::Promote(self.ordered.decided()), HistoryPurpose::Promote, out);
             }
+        }
+        if !self.wants_vote && epoch.voters.contains(&self.me) && epoch.voters.len() > 1 {
+            // A founder takes its first voters without asking them.
+            self.retires = Some(epoch.number);
         }
         let retires = self.is_retiring();
         if !epoch.voters.contains(&self.me) && !retires {

@@ -15,14 +15,19 @@ use crate::history::causal::{MAX_PENDING, MAX_TOLD, Tell};
 use crate::history::epoch::MAX_VOTERS;
 use crate::history::message::{Channel, MAX_ORIGINS, Message, MessageError, MessageId};
 use crate::history::ordered::{Accepted, Ballot, Batch, Entry, MAX_AHEAD, MAX_BATCH, Step, Vote};
+use crate::history::outcome::Outcome;
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
+use crate::model::record::{MAX_BYTES, version_size};
+use crate::model::version::Malformed;
 
 /// A part of a call or an answer.
 #[derive(Debug, Clone, Copy)]
 pub enum Part<'a> {
     /// A message, with the channel that belongs in its place.
     Message(Channel, &'a Message),
+    /// The outcome of an ordered write, and whether its batch has no other kind of entry.
+    Outcome(&'a Outcome, bool),
     /// The name of a causal message.
     Name(MessageId),
     /// A ballot.
@@ -41,6 +46,12 @@ impl Part<'_> {
             Self::Message(channel, message) if message.id.channel == channel => message.validate(horizon),
             Self::Name(id) if id.channel == Channel::Causal => Ok(horizon.counts([id.sequence])?),
             Self::Message(..) | Self::Name(_) => Err(MessageError::WrongChannel),
+            Self::Outcome(outcome, is_alone) => match outcome.verdict.version() {
+                None => Ok(()),
+                Some(version) if !is_alone || !version.origin.is_history() => Err(MessageError::InvalidOutcomes),
+                Some(version) if version_size(version) > MAX_BYTES => Err(Malformed::RecordTooLarge.into()),
+                Some(version) => Ok(version.validate(horizon).and(version.content.fits(outcome.request.blob).map_err(Malformed::from))?),
+            },
             Self::Ballot(Ballot { round: number, .. }) | Self::Number(number) => Ok(horizon.counts([number])?),
             Self::Traces(Traces { causal, ordered, ballot, slot }) => {
                 Ok(horizon.counts([*causal, *ordered, *slot].into_iter().chain(ballot.map(|ballot| ballot.round)))?)
@@ -103,21 +114,7 @@ impl HistoryAnswer {
     pub fn each<E>(&self, see: See<'_, E>) -> Result<(), E> {
         match self {
             Self::Told(tell) => each_told(tell, see),
-            Self::Vote(Vote::Confirm { ballot, accepted, decided }) => {
-                see(Part::Ballot(*ballot))?;
-                see(Part::Number(*decided))?;
-                see(Part::List(accepted.len(), MAX_AHEAD))?;
-                accepted.iter().try_for_each(|(slot, Accepted { ballot, batch })| {
-                    see(Part::Ballot(*ballot))?;
-                    each_of_batch(*slot, batch, see)
-                })
-            }
-            Self::Vote(Vote::Received { ballot, slot }) => {
-                see(Part::Ballot(*ballot))?;
-                see(Part::Number(*slot))
-            }
-            Self::Vote(Vote::Refused { promised }) => see(Part::Ballot(*promised)),
-            Self::Vote(Vote::Ahead { decided }) => see(Part::Number(*decided)),
+            Self::Vote(vote) | Self::VoteAtReserve(vote) => each_of_vote(vote, see),
             Self::Versions(known) => each_known(known, see),
             Self::Update(Update { pieces, next }) => {
                 see(Part::Number(next.unwrap_or(0)))?;
@@ -125,6 +122,7 @@ impl HistoryAnswer {
                 pieces.iter().try_for_each(|piece| match piece {
                     Piece::Message(message) => see(Part::Message(Channel::Causal, message)),
                     Piece::Slot(slot, batch) => each_of_batch(*slot, batch, see),
+                    Piece::Hole { last, .. } => see(Part::Number(*last)),
                 })
             }
             Self::Holdings(Holdings { epoch, slot, delivered, kept }) => {
@@ -134,9 +132,39 @@ impl HistoryAnswer {
                 each_name(kept, MAX_PENDING, see)
             }
             Self::Link(link) => link.iter().try_for_each(|link| see(Part::Number(link.slot))),
-            Self::Vote(Vote::Behind | Vote::Taken) | Self::Taken(_) | Self::Busy | Self::Elsewhere(_) => Ok(()),
+            Self::Taken(_) | Self::Busy | Self::Elsewhere(_) => Ok(()),
         }
     }
+}
+
+fn each_of_vote<E>(vote: &Vote, see: See<'_, E>) -> Result<(), E> {
+    match vote {
+        Vote::Confirm { ballot, accepted, decided } => {
+            see(Part::Ballot(*ballot))?;
+            see(Part::Number(*decided))?;
+            each_accepted(accepted, see)
+        }
+        Vote::Received { ballot, slot } => {
+            see(Part::Ballot(*ballot))?;
+            see(Part::Number(*slot))
+        }
+        Vote::Refused { promised } => see(Part::Ballot(*promised)),
+        Vote::Ahead { decided } => see(Part::Number(*decided)),
+        Vote::Behind | Vote::Taken => Ok(()),
+    }
+}
+
+/// Checks the accepted batches that another node reports.
+pub(crate) fn validate_accepted(accepted: &BTreeMap<u64, Accepted>, horizon: Horizon) -> Result<(), MessageError> {
+    each_accepted(accepted, &mut |part| part.validate(horizon))
+}
+
+fn each_accepted<E>(accepted: &BTreeMap<u64, Accepted>, see: See<'_, E>) -> Result<(), E> {
+    see(Part::List(accepted.len(), MAX_AHEAD))?;
+    accepted.iter().try_for_each(|(slot, Accepted { ballot, batch })| {
+        see(Part::Ballot(*ballot))?;
+        each_of_batch(*slot, batch, see)
+    })
 }
 
 fn each_name<E>(names: &[MessageId], most: usize, see: See<'_, E>) -> Result<(), E> {
@@ -175,6 +203,11 @@ fn each_of_batch<E>(slot: u64, batch: &Batch, see: See<'_, E>) -> Result<(), E> 
         Entry::Epoch(epoch) => {
             see(Part::Number(epoch.number))?;
             see(Part::List(epoch.voters.len(), MAX_VOTERS))
+        }
+        Entry::Outcomes(outcomes) => {
+            see(Part::Number(outcomes.period))?;
+            see(Part::List(outcomes.list.len(), MAX_BATCH))?;
+            outcomes.list.iter().try_for_each(|outcome| see(Part::Outcome(outcome, batch.entries.len() == 1)))
         }
     })
 }

@@ -7,12 +7,12 @@
 //! 2. When a node rotates its key, the old key signs the new key. The node id is derived from the first key, and does
 //!    not change.
 //! 3. A node signs each of its versions together with the blob's GUID, so a version cannot be replayed for another
-//!    blob.
+//!    blob. The coordinator signs the versions of ordered writes in the same way, and names itself in them.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Admission, Credentials};
-use crate::model::ids::{BlobId, PublicKey};
+use crate::model::ids::{BlobId, NodeId, PublicKey};
 use crate::model::member::Member;
 use crate::model::signing::{SecretKey, Signature};
 use crate::model::version::Version;
@@ -21,6 +21,8 @@ use crate::model::version::Version;
 pub const MAX_SUCCESSORS: usize = 16;
 /// The name of the signature in [`Version::more`].
 const SIGNATURE: &str = "signature";
+/// The name under which an ordered version says who has signed it.
+const COORDINATOR: &str = "coordinator";
 const CLAIMED: &[u8] = b"gossip-cdn: this node is at this address in this life";
 const SUCCEEDED: &[u8] = b"gossip-cdn: this key replaces the one that signs";
 const NODE_EXPELLED: &[u8] = b"gossip-cdn: this node is expelled from the network";
@@ -111,9 +113,19 @@ impl Credentials {
     /// Signs a version that this node writes.
     pub fn sign_version(&self, blob: BlobId, version: &mut Version) {
         // A restored version brings the signature of its first write.
-        version.more.remove(SIGNATURE);
+        version.more.retain(|name, _| name != SIGNATURE && name != COORDINATOR);
+        if version.origin.is_history() {
+            version.more.insert(COORDINATOR.to_owned(), NodeId::from_public_key(&self.node.first.0).to_string());
+        }
         let signature = self.key.sign(&written(self.node.network, blob, version));
         version.more.insert(SIGNATURE.to_owned(), signature.to_string());
+    }
+}
+
+impl Version {
+    /// The node whose signature it should have: its origin, or the coordinator that made it for a history.
+    pub fn signer(&self) -> Option<NodeId> {
+        if self.origin.is_history() { self.more.get(COORDINATOR)?.parse().ok() } else { Some(self.origin) }
     }
 }
 
@@ -144,7 +156,7 @@ impl Member {
         let mut unsigned = version.clone();
         let Some(signature) = unsigned.more.remove(SIGNATURE).and_then(|text| text.parse().ok()) else { return false };
         let said = written(network, blob, &unsigned);
-        version.origin == self.id && self.keys().rev().any(|key| key.has_signed(&said, signature))
+        version.signer() == Some(self.id) && self.keys().rev().any(|key| key.has_signed(&said, signature))
     }
 }
 

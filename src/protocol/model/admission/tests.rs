@@ -184,3 +184,42 @@ fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_gues
     assert_eq!(second.node.renewed(&second.key, Some(&entry)), entry.node_credentials(&second.key));
     assert_eq!(first.node.renewed(&first.key, Some(&entry)), first.node, "it keeps its owner's key");
 }
+
+#[test]
+fn a_seal_covers_the_network_the_writer_the_history_the_period_the_blob_and_the_content() {
+    let (writer, history) = (joined(11, &invitation(2)), node(50));
+    let [blob, other] = [1, 2].map(|n| BlobId::random(OwnerId::FOUNDER, [n; 16]));
+    let (seal, sealer, stranger) = (writer.seal(history, (3, WallTime(0)), blob, &payload(1)), claim(&writer), member(12, &invitation(2)));
+    assert!(seal.holds(network(), &sealer, history, blob, &payload(1)));
+    let forged = [
+        seal.holds(PublicKey([8; 32]), &sealer, history, blob, &payload(1)),
+        Seal { writer: stranger.id, ..seal }.holds(network(), &stranger, history, blob, &payload(1)),
+        Seal { writer: stranger.id, ..seal }.holds(network(), &sealer, history, blob, &payload(1)),
+        seal.holds(network(), &sealer, node(51), blob, &payload(1)),
+        Seal { period: 4, ..seal }.holds(network(), &sealer, history, blob, &payload(1)),
+        seal.holds(network(), &sealer, history, other, &payload(1)),
+        seal.holds(network(), &sealer, history, blob, &payload(2)),
+        seal.holds(network(), &sealer, history, blob, &Content::Tombstone),
+    ];
+    assert_eq!(forged, [false; 8]);
+}
+
+#[test]
+fn a_seal_outlasts_a_new_key_of_its_writer() {
+    let (old, key, blob) = (joined(11, &invitation(1)), SecretKey::from([12; 32]), BlobId::random(OwnerId::FOUNDER, [1; 16]));
+    let new = Credentials { node: old.node.rotated(&old.key, key.public()).unwrap(), key };
+    for sealer in [&old, &new] {
+        assert!(sealer.seal(node(50), (3, WallTime(0)), blob, &payload(1)).holds(network(), &claim(&new), node(50), blob, &payload(1)));
+    }
+}
+
+#[test]
+fn a_version_keeps_its_seal_and_outdates_the_requests_of_two_periods_before() {
+    let seal =
+        |period| joined(11, &invitation(1)).seal(node(50), (period, WallTime(0)), BlobId::random(OwnerId::FOUNDER, [1; 16]), &payload(1));
+    let mut version = write(&Record::default(), node(50), 5, payload(1));
+    assert_eq!((Seal::of(&version), seal(0).is_older_than(version.origin, &version)), (None, false));
+    seal(5).attach(&mut version);
+    assert_eq!(Seal::of(&version), Some(seal(5)));
+    assert_eq!([3, 4, 5, u64::MAX].map(|period| seal(period).is_older_than(version.origin, &version)), [true, false, false, false]);
+}

@@ -95,7 +95,7 @@ fn what_contradicts_an_identity_ends_it_wherever_it_is_heard() {
 fn nothing_leaves_under_an_identity_that_was_given_up_and_whoever_waits_is_told() {
     let mut node = node();
     let timeout = std::time::Duration::from_secs(60);
-    let write = |copies| crate::io::Write { blob: None, change: put(), condition: None, expected: None, copies, timeout };
+    let write = |copies| crate::io::Write { copies, timeout, ..crate::io::Write::new(None, put()) };
     let out = given(&mut node, 0, Input::Command(ClientCall(1), Command::Write(write(3))));
     let persist_id = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.id) } else { None });
     given(&mut node, 0, Input::Command(ClientCall(2), Command::Introduce("http://127.0.0.1:5".into())));
@@ -123,7 +123,7 @@ fn nothing_leaves_under_an_identity_that_was_given_up_and_whoever_waits_is_told(
 #[test]
 fn a_disk_that_refuses_while_the_identity_ends_stops_the_node_instead() {
     let mut node = node();
-    let write = crate::io::Write { blob: None, change: put(), condition: None, expected: None, copies: 1, timeout: Default::default() };
+    let write = crate::io::Write::new(None, put());
     let out = given(&mut node, 0, Input::Command(ClientCall(1), Command::Write(write)));
     let persist_id = out.iter().find_map(|output| if let Output::Persist(persist) = output { Some(persist.id) } else { None });
     given(&mut node, 0, rumor(deleted(1, 5)));

@@ -202,8 +202,12 @@ pub fn fill<S: Store>(keys: &mut VecDeque<RecordKey>, records: &Records<S>) -> R
 pub fn records_of<S: Store>(ask: &[KeyHash], records: &Records<S>) -> Result<RecordsAnswer, StoreError> {
     let (mut give, mut bytes, mut seen) = (Vec::new(), 0, 0);
     for hash in ask.iter().take(wire::MAX_RECORDS) {
-        let mut keys: VecDeque<RecordKey> = records.keys(*hash)?.into();
-        let entries = fill(&mut keys, records)?;
+        let mut entries = Vec::new();
+        for key in records.keys(*hash)? {
+            // A hot key always has a change that may not leave yet. A node that catches up needs the state before it.
+            let record = records.shareable(key)?.map_or_else(|| records.store().record(key), |record| Ok(Some(record)))?;
+            entries.extend(record.map(|versions| RecordEntry { id: key.blob, versions }));
+        }
         bytes += entries.iter().map(|entry| record_size(&entry.versions)).sum::<usize>();
         if give.len() + entries.len() > wire::MAX_RECORDS || bytes > wire::RECORDS_BUDGET && !give.is_empty() {
             break;

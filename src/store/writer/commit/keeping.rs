@@ -13,13 +13,13 @@ impl Batch<'_> {
         match change {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
             KeepingChange::HandOff(names) => {
-                if !self.pins.is_pinned(hash) && !self.is_proposed(hash)? && self.rows.names(hash)? == Some(names) {
+                if !self.pins.is_pinned(hash) && !self.rows.is_pinned(hash)? && self.rows.names(hash)? == Some(names) {
                     self.let_go(hash)?;
                 }
             }
             KeepingChange::Waive => {
                 self.forget_damage(hash)?;
-                self.outcome.resolved.push(hash);
+                self.stop_awaiting(hash)?;
                 self.claimants(hash)?.iter().try_for_each(|(key, _)| self.release(key, hash))?;
             }
         }
@@ -45,11 +45,11 @@ impl Batch<'_> {
         Ok(stays)
     }
 
-    /// Adds a payload that only readers want. A copy that is kept already stays so.
+    /// Adds a payload that only readers want. A copy that is kept already stays so, and a pinned one is kept.
     pub(crate) fn cached_payload(&mut self, hash: ContentHash, size: u64, inline: Option<&bytes::Bytes>) -> Result<(), Error> {
         let was_kept = self.rows.copy(hash)?.is_some_and(|copy| copy.is_kept);
         self.payload(hash, size, inline)?;
-        if was_kept { Ok(()) } else { self.mark_cache(hash) }
+        if was_kept || self.rows.is_pinned(hash)? { Ok(()) } else { self.mark_cache(hash) }
     }
 
     fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {

@@ -103,6 +103,11 @@ impl Checker {
         !self.memory.doubtful.is_empty()
     }
 
+    /// Whether that key is one of them.
+    pub(super) fn is_doubted(&self, key: NodeId) -> bool {
+        self.memory.doubtful.contains_key(&key)
+    }
+
     /// If the disk of a key were copied or put back as it is now, the stamps of the key would prove nothing from this
     /// time on. Versions that still wait for the disk are not on it.
     pub(crate) fn horizon(&self, key: NodeId) -> u64 {
@@ -153,8 +158,8 @@ impl Checker {
     }
 
     /// These bytes may be lost.
-    pub(crate) fn endanger(&mut self, hash: Option<ContentHash>) {
-        self.memory.endangered.extend(hash);
+    pub(crate) fn endanger(&mut self, hash: ContentHash) {
+        self.memory.endangered.insert(hash);
     }
 
     /// A host has handed off its copy of these versions, after enough others had theirs. Its acks still count.
@@ -175,8 +180,7 @@ impl Checker {
 
     /// The core of a host has ended because its key is used elsewhere.
     pub(crate) fn on_renounced(&mut self, host: usize, key: NodeId, why: &str) {
-        let doubtful = self.memory.doubtful.contains_key(&key);
-        self.require(doubtful, || format!("n{host} gives up a key that is its own alone: {why}"));
+        self.require(self.is_doubted(key) || self.is_subverted, || format!("n{host} gives up a key that is its own alone: {why}"));
     }
 
     /// A host gives up a key and takes another.

@@ -6,6 +6,7 @@ use gossip_cdn_protocol::model::keeping::{KeepingChange, Names, Space};
 use gossip_cdn_protocol::{ContentHash, Persist, Version};
 
 use super::{Disk, Platter, Queued};
+use crate::plant::Plant;
 
 /// The space of a disk that never fills.
 const PLENTY: u64 = 3 << 30;
@@ -21,11 +22,12 @@ impl Platter {
                 KeepingChange::HandOff(names) => {
                     if self.has_row(hash)
                         && !self.pins.contains_key(&hash)
-                        && !self.proposed.contains(&hash)
+                        && (!self.is_pinned(hash) || self.plant == Some(Plant::PinLetGo))
                         && self.names(hash) == Some(names)
                         && self.cache.insert(hash)
                     {
                         handed_off.push(hash);
+                        self.released.push(hash);
                     }
                 }
                 KeepingChange::Waive => self.waive(hash),

@@ -8,7 +8,7 @@ use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{Ballot, Batch};
-use gossip_cdn_protocol::model::condition::{Decision, Subject};
+use gossip_cdn_protocol::history::outcome::Pin;
 use gossip_cdn_protocol::model::grant::ledger::Ledger;
 use gossip_cdn_protocol::model::item::{Item, KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::keeping::{LocalCopy, Names, Space};
@@ -25,8 +25,15 @@ use crate::plant::Plant;
 pub(crate) struct View(pub(super) Rc<RefCell<Platter>>);
 
 impl Store for View {
-    fn decision(&self, subject: Subject) -> Result<Option<Decision>, StoreError> {
-        Ok(self.0.borrow().decisions.get(&subject).copied())
+    fn pins(&self) -> Result<Vec<Pin>, StoreError> {
+        Ok(self.0.borrow().pinned.values().copied().collect())
+    }
+
+    fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
+        let platter = self.0.borrow();
+        let winners = platter.records().filter(|(key, _)| key.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner());
+        let mut objects = winners.filter_map(|winner| winner.content.payload()?.object.as_deref());
+        Ok(objects.any(|object| object.bucket == bucket && !object.key.is_empty()))
     }
 
     fn ledger(&self) -> Result<Ledger, StoreError> {
@@ -107,6 +114,10 @@ impl Store for View {
         !self.0.borrow().is_short
     }
 
+    fn has_room_for_log(&self) -> bool {
+        !self.0.borrow().is_full
+    }
+
     fn is_behind(&self) -> bool {
         self.0.borrow().is_short
     }
@@ -123,6 +134,10 @@ impl HistoryStore for View {
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError> {
         self.0.borrow().history.slots(from, limit)
+    }
+
+    fn tail(&self) -> Result<Vec<u64>, StoreError> {
+        self.0.borrow().history.tail()
     }
 
     fn link(&self, slot: u64) -> Result<Option<Link>, StoreError> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use gossip_cdn_protocol::history::message::{Body, Channel};
-use gossip_cdn_protocol::io::{CallError, Fetch, FetchError, Refusal, Say};
+use gossip_cdn_protocol::io::{Barrier, CallError, Fetch, FetchError, Refusal, Say};
 use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Kind, Request};
@@ -16,8 +16,9 @@ use serde_json::Value;
 
 use super::Survived;
 use super::lies::Liar;
-use crate::client::Client;
+use crate::client::{Client, STRONG, Wish};
 use crate::disk::{Bytes, Disk, Queued, View};
+use crate::traps::BRIEF;
 
 /// Number of nodes.
 const NODES: usize = 4;
@@ -117,7 +118,8 @@ impl Arena {
         let host = self.rng.random_range(0..NODES);
         self.next_call += 1;
         let call = ClientCall(self.next_call);
-        let command = match self.rng.random_range(0..8) {
+        let command = match self.rng.random_range(0..10) {
+            8 | 9 => self.strong_command(),
             0 => {
                 let blob = self.clients.choose(&mut self.rng);
                 let records = self.hosts[host].core.records();
@@ -142,6 +144,18 @@ impl Arena {
             }
         };
         (host, Input::Command(call, command))
+    }
+
+    fn strong_command(&mut self) -> Command {
+        let bucket = &STRONG[0];
+        match self.rng.random_range(0..100) {
+            0 => Command::Recover,
+            1..20 => Command::Barrier(Barrier::List),
+            20..35 => Command::Write(bucket.make().write),
+            35..50 => Command::Write(Wish::make_bucket().write),
+            50..70 => Command::Write(bucket.delete(0).write),
+            _ => Command::Write(bucket.put(0, self.next_call).write),
+        }
     }
 
     fn give(&mut self, number: usize, input: Input) {
@@ -276,7 +290,7 @@ impl Host {
         rng.fill_bytes(&mut seed);
         let (incarnation, members, contacts) = disk.open();
         let bootstraps = vec!["http://127.0.0.1:7700".to_owned()];
-        let config = Config { bootstraps, ..Config::new(CLUSTER, address(number)) };
+        let config = Config { bootstraps, retention: BRIEF, ..Config::new(CLUSTER, address(number)) };
         match Node::new(config, Identity { key, incarnation }, members, contacts, disk.view(), seed, now) {
             Ok(core) => Self { key, disk, core, asked: BTreeMap::new() },
             Err(fault) => panic!("a node cannot start from what lies have put on its disk: {fault}"),

@@ -9,9 +9,11 @@ use std::time::Duration;
 use gossip_cdn_protocol::io::{CallError, Fetch};
 use gossip_cdn_protocol::model::calls::{OwnCall, TransferId};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Request};
-use gossip_cdn_protocol::{ContentHash, Input};
+use gossip_cdn_protocol::{BlobId, ContentHash, Input};
 
+use super::buckets::Read;
 use super::{NOTABLE_DRIFT, World, micros};
+use crate::client::Wish;
 use crate::disk::Bytes;
 use crate::faults::{Cpu, FaultKind};
 
@@ -50,6 +52,16 @@ pub(super) enum Event {
     Stop(Generation),
     Write,
     Say,
+    /// A client of a strong bucket sends a request.
+    Visit,
+    /// It sends a request again.
+    Repeat(Box<Wish>),
+    /// It reads a key that it has just written.
+    ReadBack(BlobId),
+    /// A host reads its store for a client.
+    Look(Generation, Box<Read>),
+    /// An operator tells some host to recover.
+    Recover,
     Trouble,
     Mend(u64),
     Relief(usize),
@@ -82,12 +94,17 @@ impl Event {
             | Self::Serve { from: host, .. }
             | Self::Arrive { to: (host, _), .. }
             | Self::Synced((host, _))
+            | Self::Look((host, _), _)
             | Self::Input((host, _), _) => Some(*host),
             Self::Join { .. }
             | Self::Start(_)
             | Self::Stop(_)
             | Self::Write
             | Self::Say
+            | Self::Visit
+            | Self::Repeat(_)
+            | Self::ReadBack(_)
+            | Self::Recover
             | Self::Trouble
             | Self::Mend(_)
             | Self::Relief(_)
@@ -142,7 +159,7 @@ impl World {
         self.now = at;
         self.checker.set_now(at);
         self.handled += 1;
-        self.come_about(event);
+        self.unless_held(event).into_iter().for_each(|event| self.come_about(event));
     }
 
     pub(super) fn at(&mut self, at: u64, event: Event) -> (u64, u64) {
@@ -221,11 +238,23 @@ impl World {
             Event::Doom(generation) if self.lives(generation) => self.crash_losing(generation.0),
             Event::NewKey(generation) if self.lives(generation) => self.take_key(generation.0),
             Event::Wake(generation) if self.lives(generation) => self.wake(generation),
-            Event::Tick(_) | Event::Synced(_) | Event::Input(..) | Event::Stop(_) | Event::Doom(_) | Event::NewKey(_) | Event::Wake(_) => {}
+            Event::Look(generation, read) if self.lives(generation) => self.look(generation.0, read),
+            Event::Look(..)
+            | Event::Tick(_)
+            | Event::Synced(_)
+            | Event::Input(..)
+            | Event::Stop(_)
+            | Event::Doom(_)
+            | Event::NewKey(_)
+            | Event::Wake(_) => {}
             Event::PutBack(host) => self.put_back_by_dice(host),
             Event::Scrub(host) => self.scrub(host),
             Event::Write => self.write_by_dice(),
             Event::Say => self.say_by_dice(),
+            Event::Visit => self.visit(),
+            Event::Repeat(wish) => self.repeat(*wish),
+            Event::ReadBack(blob) => self.get_anywhere(blob),
+            Event::Recover => self.recover_anywhere(),
             Event::Stir => self.stir(),
             Event::Forge => self.forge(),
             Event::Expel => self.expel_hostile_guest(),
@@ -235,7 +264,7 @@ impl World {
                 self.network.slow_down(host, None);
                 let host = &mut self.hosts[host];
                 (host.lies, host.slow, host.full, host.doomed, host.slanders) = (false, false, false, false, false);
-                host.disk.run_short(false);
+                host.disk.fill(false);
             }
             Event::BootstrapUp => self.registry.down = false,
         }

@@ -32,11 +32,16 @@ pub(super) struct Kept {
 impl World {
     /// Keeps the state of a host's disk, as a backup does.
     pub fn back_up(&mut self, number: usize) {
+        let may_leave = self.may_leave_history();
         let host = &mut self.hosts[number];
         if host.generation > 0 && host.kept.is_none() {
-            self.chronicle.on_copy(&host.disk.history(), self.plan.has(FaultKind::TwoFounders));
+            self.chronicle.on_copy(&host.disk.history(), may_leave);
             host.kept = Some(Kept { platter: host.disk.image(), key: host.key.clone(), horizon: self.checker.horizon(host.id) });
         }
+    }
+
+    fn may_leave_history(&self) -> bool {
+        self.plan.has(FaultKind::TwoFounders) || self.settings.strong
     }
 
     /// Keeps the state of a host's disk, and puts it back later.
@@ -54,7 +59,7 @@ impl World {
         }
     }
 
-    fn spend_voter_loss(&mut self, number: usize) -> bool {
+    pub(super) fn spend_voter_loss(&mut self, number: usize) -> bool {
         let (id, founding) = (self.hosts[number].id, self.hosts[number].disk.history().founding());
         let disks = self.hosts.iter().map(|host| host.disk.history());
         let epochs = disks.filter(|disk| disk.founding() == founding).filter_map(|disk| disk.epoch());
@@ -105,7 +110,7 @@ impl World {
         let copy = self.add();
         let (of, key, id) = (&self.hosts[number], self.hosts[number].key.clone(), self.hosts[number].id);
         let (image, horizon) = (of.disk.image(), self.checker.horizon(id));
-        self.chronicle.on_copy(image.history(), self.plan.has(FaultKind::TwoFounders));
+        self.chronicle.on_copy(image.history(), self.may_leave_history());
         let host = &mut self.hosts[copy];
         (host.key, host.id) = (key, id);
         host.disk.put_back(image);
@@ -155,7 +160,7 @@ impl World {
     }
 
     /// Puts another key on the disk of a host whose process does not run.
-    fn change_key(&mut self, number: usize) {
+    pub(super) fn change_key(&mut self, number: usize) {
         let (key, is) = new_key(&mut self.rng);
         let host = &mut self.hosts[number];
         let was = host.id;

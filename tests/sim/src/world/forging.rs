@@ -3,23 +3,24 @@
 //! 1. The guest's hosts send false information ([`super::lying`]), mutate their messages at random
 //!    ([`crate::hostile`]), send corrupt payloads, and ignore requests.
 //! 2. The guest has one extra node, the **adversary**, which does not run the protocol. It can read its victim's state,
-//!    and sends anything that the guest's keys can sign: membership claims, suspicions, versions, acks and consensus
-//!    messages.
+//!    and sends anything that the guest's keys can sign: membership claims, suspicions, versions, acks, ordered
+//!    writes and consensus messages.
 //! 3. The adversary also writes valid versions of blobs that the guest is allowed to write (**wild** blobs). It
 //!    equivocates, sending each victim different versions with the same ids. The checker does not track these blobs,
 //!    but the honest hosts must still converge on them.
 
-use gossip_cdn_protocol::cas::write::ConditionalWrite;
 use gossip_cdn_protocol::history::causal::Tell;
-use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, INTERNAL_MEDIA_TYPE, Message, MessageId};
+use gossip_cdn_protocol::history::message::{Body, Channel, Frontier, Message, MessageId};
 use gossip_cdn_protocol::history::ordered::{self, Ballot, Batch, Step};
+use gossip_cdn_protocol::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::history::rpc::{Ask, HistoryCall, Known, News};
-use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope};
-use gossip_cdn_protocol::model::condition::Change;
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope, Seal};
+use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Ack, Acks, Envelope, MembersRequest, RecordEntry, Request, Rumors, VERSION};
+use gossip_cdn_protocol::wire::{Freeze, PinRequest, Submission, WantedPin, WriteRequest};
 use gossip_cdn_protocol::{BlobId, Content, Member, MemberState, NodeId, Payload, Record, Stamp, VectorClock, Version, WallTime};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
@@ -30,7 +31,7 @@ use uuid::Uuid;
 use super::owners::HOSTILE;
 use super::{CLUSTER, Event, SECOND, World};
 use crate::checker::WILD;
-use crate::client::{Wish, size_of};
+use crate::client::{STRONG, Wish, size_of};
 use crate::faults::FaultKind;
 use crate::hostile::Liar;
 
@@ -126,7 +127,8 @@ impl World {
             0 | 1 => self.forge_claim(victim),
             2 | 3 => self.forge_version(victim),
             4 if !self.healing => self.forge_wild(victim, 1),
-            5 if !self.healing => self.forge_conditional(victim),
+            5 if !self.healing => self.forge_ordered(victim),
+            6 | 7 if !self.healing && self.settings.strong => self.forge_ordered(victim),
             _ => self.forge_history(victim),
         };
         request.into_iter().for_each(|request| self.send_as_adversary(victim, request));
@@ -204,29 +206,57 @@ impl World {
         Some(rumor(blob, (0..count).map(fork).collect()))
     }
 
-    /// A conditional write of an honest owner's blob or of a wild one, with a true seal, a false one or none; or its
-    /// version as a rumor.
-    fn forge_conditional(&mut self, victim: usize) -> Option<Request> {
+    /// An ordered write of an honest owner's blob or of a wild one, with the adversary's seal, a stolen one or none: as a
+    /// request, a pin, a rumor or a decided slot. Or a call that stops the victim from voting.
+    fn forge_ordered(&mut self, victim: usize) -> Option<Request> {
         let wild = BlobId::random(HOSTILE, std::array::from_fn(|n| WILD[n % WILD.len()]));
-        let blob = self.client.choose(&mut self.rng).filter(|_| self.rng.random_ratio(2, 3)).unwrap_or(wild);
-        let (clock, honest, stamp) = (self.pending(victim, blob).join(), self.honest_member(victim)?, self.any_stamp(victim));
-        let (forger, history) = (self.forger.as_ref()?, self.history_origin(victim)?);
-        let (seen, version) = (clock.entry(history), forger.version(blob, history, stamp, clock, &mut self.rng));
-        let mut write =
-            ConditionalWrite { history, blob, request: None, seen, version: Some(version.clone()), replaces: false, seal: None };
-        match self.rng.random_range(0..6) {
-            0 => return Some(rumor(blob, vec![version])),
-            1 => {}
-            2 => write.sign(honest, &forger.credentials),
-            3 => write.sign(Member { proof: honest.proof, ..forger.adversary.clone() }, &forger.credentials),
-            _ => write.sign(forger.adversary.clone(), &forger.credentials),
+        let honest = if self.settings.strong { STRONG[0].keys.choose(&mut self.rng).copied() } else { self.client.choose(&mut self.rng) };
+        let blob = honest.filter(|_| self.rng.random_ratio(3, 4)).unwrap_or(wild);
+        let (held, writer, stamp) = (self.pending(victim, blob), self.honest_member(victim)?.id, self.any_stamp(victim));
+        let (forger, origin, replica) = (self.forger.as_ref()?, self.history_origin(victim)?, self.hosts[victim].core.as_ref()?.history());
+        let (history, period, adversary) = (replica.founding()?.id, replica.tail().period(), forger.adversary.id);
+        let mut version = forger.version(blob, origin, stamp, held.join(), &mut self.rng);
+        if let (Content::Payload(forged), Some(real)) = (&mut version.content, held.payloads().next()) {
+            forged.object.clone_from(&real.object);
         }
-        let (replica, origin) = (self.hosts[victim].core.as_ref()?.history(), forger.adversary.id);
-        let id = (1..).map(|sequence| MessageId { origin, channel: Channel::Ordered, sequence }).find(|id| !replica.is_delivered(*id))?;
-        let message =
-            Message { id, frontier: Frontier::default(), media_type: INTERNAL_MEDIA_TYPE.into(), body: write.body(), sent: WallTime(1) };
-        self.chronicle.on_internal(origin, &message.body);
-        Some(Request::History(Box::new(HistoryCall { history: replica.founding()?.id, ask: Ask::HandOver(vec![message]) })))
+        let own = forger.credentials.seal(origin, (period, self.hosts[victim].now(self.now).wall), blob, &version.content);
+        let seals = [None, None, Some(own), Some(Seal { writer, ..own }), held.winner().and_then(Seal::of)];
+        let seal = *seals.choose(&mut self.rng)?;
+        seal.into_iter().for_each(|seal| seal.attach(&mut version));
+        forger.credentials.sign_version(blob, &mut version);
+        let id = RequestId { blob, name: Uuid::from_u128(self.rng.random()) };
+        Some(match self.rng.random_range(0..8) {
+            0 | 1 => rumor(blob, vec![version]),
+            2 => {
+                let outcome =
+                    Outcome { request: id, origin: writer, verdict: Verdict::Written { version: Box::new(version), replaced: true } };
+                let batch = Batch::of(vec![ordered::Entry::Outcomes(Outcomes { period, list: vec![outcome] })]);
+                let news = News { slots: [(replica.decided() + 1, batch)].into(), ..News::default() };
+                Request::History(Box::new(HistoryCall { history, ask: Ask::Tell(news) }))
+            }
+            3 => Request::Pin(PinRequest {
+                history,
+                pins: vec![WantedPin { request: id, period, hash: version.content.payload()?.hash, size: 1 }],
+            }),
+            4 => Request::Freeze(Freeze { ancestor: Some(history), timeline: 0, is_over: false }),
+            _ => {
+                let (origin, seen) = (
+                    if self.rng.random() { writer } else { adversary },
+                    vec![RecordEntry { id: blob, versions: vec![version.clone()].into() }],
+                );
+                let request = WriteRequest {
+                    id,
+                    origin,
+                    period,
+                    content: version.content,
+                    condition: Condition::default(),
+                    bucket: None,
+                    seen,
+                    seal,
+                };
+                Request::Submit(Submission { history, requests: vec![request], slot: None })
+            }
+        })
     }
 
     /// A stamp from 0 to the year 9999. One of them is the last that the victim's clock allows.

@@ -10,7 +10,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::placement::transfer::Lane;
 use gossip_cdn_protocol::wire::{Kind, SnapshotRequest};
-use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, Node, NodeId, Now, Record, WallTime};
+use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, Node, NodeId, Now, PublicKey, Record, WallTime};
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng, RngExt};
 
@@ -34,6 +34,8 @@ pub(super) struct Landing {
     pub(super) lane: Lane,
     /// The bytes that it counts as in its lane.
     pub(super) in_flight: u64,
+    /// Whether it brings bytes for pins, which have a limit of their own.
+    pub(super) is_for_pins: bool,
     pub(super) open: usize,
     /// The payloads that become cache.
     pub(super) cache: Vec<ContentHash>,
@@ -67,6 +69,12 @@ pub(super) struct Host {
     pub(super) key_id: NodeId,
     /// Its invitation, if it belongs to a guest.
     pub(super) invitation: Option<Invitation>,
+    /// The key of its network, if that is closed.
+    pub(super) network: Option<PublicKey>,
+    /// Whether it takes a seat among the voters.
+    pub(super) votes: bool,
+    /// How many commands to recover wait for their answer.
+    pub(super) recoveries: usize,
     pub(super) disk: Disk,
     /// An earlier state of its disk, which may be put back.
     pub(super) kept: Option<Kept>,
@@ -142,6 +150,9 @@ impl Host {
             key_id: id,
             rotations: 0,
             invitation: None,
+            network: None,
+            votes: true,
+            recoveries: 0,
             address: format!("http://n{number}:7700"),
             key,
             disk: Disk::new(plant),
@@ -246,7 +257,7 @@ impl Host {
         self.clients.clear();
         self.shadow.clear();
         self.inbox.clear();
-        (self.paused_until, self.busy_until, self.leaving) = (0, 0, false);
+        (self.paused_until, self.busy_until, self.leaving, self.recoveries) = (0, 0, false, 0);
     }
 }
 
@@ -279,9 +290,11 @@ impl World {
             address,
             bootstraps,
             heartbeats: false,
-            standalone: false,
+            standalone: self.is_standalone,
             found,
             voters,
+            votes: host.votes,
+            retention: self.retention,
             credentials: node_credentials,
         };
         let identity = Identity { key: host.key.public(), incarnation };
@@ -292,7 +305,7 @@ impl World {
                 if let Some(counters) = follows {
                     core.follow(counters);
                 }
-                host.key_id = core.membership().me().key_id();
+                (host.key_id, host.network) = (core.membership().me().key_id(), core.network());
                 host.core = Some(core);
             }
             Err(fault) => self.checker.fail(format!("n{number} cannot start: {fault}")),
@@ -301,6 +314,7 @@ impl World {
         let told_before = self.chronicle.on_start(number, &self.hosts[number].disk.history());
         self.require_of_history(told_before);
         self.quorums.on_start(id, &self.hosts[number].disk.history());
+        self.check_applied(number);
         self.checker.on_issued(id, incarnation);
         self.watch.on_start(id, generation);
         if again && follows.is_none() {

@@ -57,7 +57,7 @@ impl Contender {
     }
 
     fn release(self) -> Wish {
-        Wish::delete(key("lock")).over(self.take().hash()).named(&self.number.to_string())
+        Wish::delete(key("lock")).in_bucket().over(self.take().hash()).named(&self.number.to_string())
     }
 }
 
@@ -99,6 +99,10 @@ impl World {
                 contender.phase = Phase::Holding;
                 contenders.taken += 1;
             }
+            Err(WriteError::NoBucket) => {
+                contender.phase = Phase::Idle;
+                self.write(host, Wish::make_bucket());
+            }
             Ok(_) | Err(WriteError::Unexpected(_) | WriteError::Deleted(_) | WriteError::Unknown) => contender.phase = Phase::Idle,
             Err(_) => {}
         }
@@ -124,8 +128,9 @@ impl World {
     /// Sends the other copy of a release. If its host shows the client's lock, the copy may lack a condition.
     fn release_elsewhere(&mut self, contender: Contender) {
         let Some(host) = self.any_honest_host() else { return };
-        let is_plain = self.pending(host, key("lock")).winning_hash() == contender.take().hash() && self.rng.random();
-        self.write(host, if is_plain { Wish::delete(key("lock")) } else { contender.release() });
+        let is_plain =
+            self.has_bucket(host) && self.pending(host, key("lock")).winning_hash() == contender.take().hash() && self.rng.random();
+        self.write(host, if is_plain { Wish::delete(key("lock")).in_bucket() } else { contender.release() });
     }
 
     fn any_honest_host(&mut self) -> Option<usize> {

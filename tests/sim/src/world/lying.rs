@@ -56,6 +56,10 @@ impl World {
             | Request::Show(_)
             | Request::Grants(_)
             | Request::Probe(_)
+            | Request::Pin(_)
+            | Request::Submit(_)
+            | Request::Barrier(_)
+            | Request::Freeze(_)
             | Request::History(_) => return,
         }
         self.acted(FaultKind::Liar);
@@ -90,13 +94,14 @@ impl World {
                 HistoryAnswer::Update(update) => update.pieces.truncate(update.pieces.len() / 2),
                 told @ HistoryAnswer::Told(_) => *told = HistoryAnswer::Busy,
                 HistoryAnswer::Vote(_)
+                | HistoryAnswer::VoteAtReserve(_)
                 | HistoryAnswer::Taken(_)
                 | HistoryAnswer::Holdings(_)
                 | HistoryAnswer::Link(_)
                 | HistoryAnswer::Busy
                 | HistoryAnswer::Elsewhere(_) => return,
             },
-            Answer::Taken(_) | Answer::Grants(_) => return,
+            Answer::Taken(_) | Answer::Grants(_) | Answer::Pin(_) | Answer::Submitted(_) | Answer::Barrier(_) | Answer::Frozen(_) => return,
         }
         self.acted(FaultKind::Liar);
     }

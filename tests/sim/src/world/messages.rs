@@ -29,7 +29,7 @@ impl World {
     }
 
     /// Sets the most voters. This must come before the first start of a host.
-    pub(crate) fn max_voters(&mut self, count: usize) {
+    pub fn max_voters(&mut self, count: usize) {
         self.max_voters = count;
     }
 
@@ -74,6 +74,11 @@ impl World {
     /// The forks that a host reports.
     pub fn forks(&self, host: usize) -> Vec<Fork> {
         self.hosts[host].core.as_ref().map(|core| core.history().forks(core.membership())).unwrap_or_default()
+    }
+
+    /// The history that a host's disk belongs to.
+    pub fn founding(&self, host: usize) -> Option<Founding> {
+        self.hosts[host].disk.history().founding()
     }
 
     /// The last slot decided at a host.
@@ -158,7 +163,9 @@ impl World {
 
     /// Why the network is not at rest yet; `None` if it is.
     pub(super) fn any_gap(&self) -> Option<String> {
-        self.gap().or_else(|| self.history_gap().filter(|_| !self.settings.placement && !self.careless && !self.stays_apart()))
+        let has_messages = !self.settings.placement && !self.careless && !self.stays_apart() && !self.has_recovered();
+        let log_gap = || self.log_gap().filter(|_| self.settings.strong);
+        self.gap().or_else(|| self.history_gap().filter(|_| has_messages)).or_else(log_gap)
     }
 
     /// The histories that running nodes belong to, and one of them that none of these nodes has left.

@@ -17,6 +17,8 @@ pub struct Settings {
     pub owners: bool,
     /// Whether clients compete for a lock.
     pub locks: bool,
+    /// Whether clients use strong buckets. [`Self::writes`] then counts all their requests.
+    pub strong: bool,
     /// Whether each payload is kept by only some nodes. Every kind of fault is on then.
     pub placement: bool,
     /// A bug to plant.
@@ -35,6 +37,7 @@ impl Default for Settings {
             writes: 150,
             owners: false,
             locks: false,
+            strong: false,
             placement: false,
             plant: None,
             trace: false,
@@ -47,6 +50,11 @@ impl Settings {
     /// Short seeds of three or four hosts, in which clients compete for a lock.
     pub fn of_locks() -> Self {
         Self { seconds: 12, writes: 16, locks: true, ..Self::default() }
+    }
+
+    /// Short seeds of one to five hosts, in which clients use strong buckets.
+    pub fn of_strong() -> Self {
+        Self { seconds: 12, writes: 90, strong: true, ..Self::default() }
     }
 }
 

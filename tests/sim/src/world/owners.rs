@@ -9,6 +9,9 @@
 //! 2. never lets a node of the hostile guest vote;
 //! 3. treats all nodes of the hostile guest as one peer when it counts copies and when it fetches payloads;
 //! 4. stops responding to those nodes once it knows that the guest has been expelled.
+//!
+//! A hostile guest that may vote can break the history, and make honest nodes give up their keys. The only rule left is
+//! that it cannot invent a write of another owner.
 
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::owner::{Guest, OwnerId};
@@ -52,9 +55,9 @@ impl World {
         key
     }
 
-    /// These hosts, which have not started yet, belong to the hostile guest. It has no right to vote.
+    /// These hosts, which have not started yet, belong to the hostile guest. It may vote only if the world expects that.
     pub fn give_to_hostile_guest(&mut self, hosts: impl IntoIterator<Item = usize>) {
-        let key = self.give_to_guest(hosts, HOSTILE, false);
+        let key = self.give_to_guest(hosts, HOSTILE, self.checker.is_subverted);
         self.forger = Some(Forger::new(key, &mut self.rng));
         self.at(self.now + SECOND / 10, Event::Forge);
     }
@@ -102,7 +105,9 @@ impl World {
     /// Checks rules 1 to 3 for a host that asks its disk for something.
     pub(super) fn check_among_owners(&mut self, number: usize, claims: &[Member]) {
         let host = &self.hosts[number];
-        let Some(core) = host.core.as_ref().filter(|_| self.forger.is_some() && !host.is_hostile()) else { return };
+        let Some(core) = host.core.as_ref().filter(|_| self.forger.is_some() && !host.is_hostile() && !self.checker.is_subverted) else {
+            return;
+        };
         let votes = core.history().epoch().voters.iter().any(|voter| self.is_hostile(*voter));
         self.checker.require(!votes, || format!("n{number} lets a node of the hostile guest vote"));
         for claim in claims {

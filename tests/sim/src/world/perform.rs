@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_protocol::io::{CallError, Event as Noted, Misbehaviour, Refusal, Reply, Written};
-use gossip_cdn_protocol::model::calls::{OwnCall, PeerCall, Target};
+use gossip_cdn_protocol::history::disk::HistoryChange;
+use gossip_cdn_protocol::history::outcome::RequestId;
+use gossip_cdn_protocol::io::{CallError, Event as Noted, Misbehaviour, RecoverError, Refusal, Reply, Written};
+use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::placement::transfer::Lane;
@@ -14,9 +16,9 @@ use rand::RngExt;
 use super::host::OpenRequest;
 use super::promises::Promise;
 use super::{BOOTSTRAP_HOST, CHECKED_IN_LARGE_WORLD, CONNECT_TIMEOUT, Event, Generation, JOIN_TIMEOUT};
-use super::{SMALL_WORLD, WRITTEN_OUT, World, micros};
-use crate::checker::Writing;
-use crate::client::Wish;
+use super::{SECOND, SMALL_WORLD, WRITTEN_OUT, World, micros};
+use crate::checker::{self, Cause, Writing};
+use crate::client::{Bucket, Wish};
 use crate::disk::{Committed, Queued};
 use crate::faults::FaultKind;
 use crate::network::{Half, Parcel};
@@ -32,10 +34,11 @@ const HANDSHAKE: u64 = 10_000;
 impl World {
     /// Gives a core an input and performs its outputs. Every input comes this way.
     pub(super) fn input(&mut self, host: usize, input: Input) {
-        self.input_of_write(host, input, None);
+        let out = self.handle(host, input);
+        self.perform_all(host, out, None);
     }
 
-    fn input_of_write(&mut self, number: usize, input: Input, writing: Option<&Writing>) {
+    fn handle(&mut self, number: usize, input: Input) -> Vec<Output> {
         let now = self.hosts[number].now(self.now);
         let mut out = Vec::new();
         let large = self.hosts.len() > SMALL_WORLD;
@@ -45,6 +48,10 @@ impl World {
                 core.check();
             }
         }
+        out
+    }
+
+    fn perform_all(&mut self, number: usize, out: Vec<Output>, writing: Option<&Writing>) {
         for output in out {
             self.perform(number, output, writing);
         }
@@ -113,7 +120,7 @@ impl World {
         }
     }
 
-    pub(super) fn ask_for_write(&mut self, number: usize, wish: Wish) -> Option<gossip_cdn_protocol::model::calls::ClientCall> {
+    pub(super) fn ask_for_write(&mut self, number: usize, wish: Wish) -> Option<ClientCall> {
         let core = self.hosts.get(number)?.core.as_ref()?;
         let before = wish.write.blob.map(|blob| core.records().record(core.records().key(blob)));
         let before = before.and_then(Result::ok).unwrap_or_default();
@@ -123,16 +130,11 @@ impl World {
             Change::Delete => Some(Content::Tombstone),
             Change::Restore(version) => before.version(*version).map(|version| version.content.clone()),
         };
-        let writing = Writing {
-            allowed: wish.write.condition.as_ref().is_none_or(|condition| wish.write.blob.is_none() && condition.holds(live)),
-            before,
-            content,
-        };
+        // A node that judges a write alone must find its condition true, and its bucket eventual.
+        let is_local = wish.write.blob.is_none_or(|blob| Bucket::of(blob).is_none() && !wish.write.condition.needs_order());
+        let writing = Writing { allowed: is_local && checker::holds(&wish.write.condition, live), before, content };
         let call = self.client_call();
         self.tried += 1;
-        if wish.write.condition.is_some() {
-            self.promises.insert(call, Promise::Conditional(Box::new(wish.write.clone())));
-        }
         if self.transcript.is_on() {
             let blob = wish.write.blob.map_or_else(|| "a new blob".into(), transcript::blob);
             let what = match &wish.write.change {
@@ -155,11 +157,18 @@ impl World {
             pinned = Some(restored.hash);
         }
         self.hosts[number].clients.insert(call, pinned);
-        self.input_of_write(number, Input::Command(call, Command::Write(wish.write)), Some(&writing));
+        let (condition, disks) = (wish.write.condition.clone(), self.disks_promised(number));
+        let named = wish.write.blob.and_then(|blob| RequestId::of(blob, &wish.write));
+        let out = self.handle(number, Input::Command(call, Command::Write(wish.write)));
+        if let Some((id, content)) = named.or_else(|| self.hosts[number].core.as_ref()?.request_of(call)).zip(writing.content.clone()) {
+            self.checker.on_attempt(id, checker::Request { host: number, content, condition, began: self.now, disks });
+            self.promises.insert(call, Promise::Ordered(id));
+        }
+        self.perform_all(number, out, Some(&writing));
         Some(call)
     }
 
-    fn on_reply(&mut self, number: usize, call: gossip_cdn_protocol::model::calls::ClientCall, reply: Reply) {
+    fn on_reply(&mut self, number: usize, call: ClientCall, reply: Reply) {
         if let Some(pinned) = self.hosts[number].clients.remove(&call) {
             pinned.into_iter().for_each(|hash| self.hosts[number].disk.unpin(hash));
             self.sync(number);
@@ -181,13 +190,20 @@ impl World {
                 Reply::Forget(result) => format!("forgotten: {}", result.is_ok()),
                 Reply::Ledger(result) => format!("ledger {result:?}"),
                 Reply::Visible(everywhere) => format!("visible: {everywhere}"),
-                Reply::Replicated(is_replicated) => format!("replicated: {is_replicated}"),
+                Reply::Replicated(copies) => format!("replicated: {}", copies.is_some()),
+                Reply::Barrier(result) => format!("barrier {result:?}"),
+                Reply::Recover(result) => format!("recovered: {:?}", result.map(|founding| founding.timeline())),
                 Reply::Concluded => "concluded".into(),
                 Reply::Left => "left".into(),
             };
             self.note(Some(number), format_args!("answers c{}: {text}", call.0));
         }
-        self.check_promise(call, &reply);
+        self.check_promise(number, call, &reply);
+        if let Reply::Recover(result) = &reply {
+            self.hosts[number].recoveries -= 1;
+            self.open_recoveries = self.open_recoveries.saturating_sub(usize::from(result.is_ok() || *result == Err(RecoverError::Busy)));
+            self.coverage.recoveries += u64::from(result.is_ok());
+        }
         if let Reply::Say(Ok(said)) = &reply {
             if let Some(broadcasts) = &mut self.broadcasts {
                 broadcasts.on_accepted(call, said.id);
@@ -196,16 +212,7 @@ impl World {
             self.require_of_history(checked);
         }
         if let Reply::Write(Ok(written)) = &reply {
-            let key = self.hosts[number].core.as_ref().map(|core| core.records().key(written.blob));
-            let record = |host: &super::Host| key.map(|key| host.disk.record(key)).unwrap_or_default();
-            // The disks of others matter only if copies were requested.
-            let others = if written.copies > 1 { self.hosts.as_slice() } else { &[] };
-            let others = others.iter().filter(|host| host.number != number && !host.is_hostile());
-            let disks: Vec<_> = others.map(|host| (host.number, &host.disk, record(host))).collect();
-            let host = &self.hosts[number];
-            // The word of the hostile guest counts for one copy.
-            let written = &Written { copies: written.copies - usize::from(self.forger.is_some()), ..written.clone() };
-            self.checker.on_acknowledged(number, written, (&host.disk, record(host)), disks);
+            self.check_written(number, written);
             self.client.learn(written.blob);
         }
         if matches!(reply, Reply::Left) {
@@ -215,17 +222,38 @@ impl World {
         self.checker.require(first, || format!("n{number} answers its client c{} twice", call.0));
     }
 
+    fn check_written(&mut self, number: usize, written: &Written) {
+        // The second disk of an ordered write has its bytes, and gets the record later.
+        let is_pinned = written.version.origin.is_history() && written.copies <= 2;
+        if is_pinned {
+            self.on_promised(written);
+        }
+        // The word of the hostile guest counts for one copy.
+        let copies = if is_pinned { 0 } else { written.copies - usize::from(self.forger.is_some()) };
+        let key = self.hosts[number].core.as_ref().map(|core| core.records().key(written.blob));
+        let record = |host: &super::Host| key.map(|key| host.disk.record(key)).unwrap_or_default();
+        // The disks of others matter only if copies were requested.
+        let others = if written.copies > 1 && !is_pinned { self.hosts.as_slice() } else { &[] };
+        let others = others.iter().filter(|host| host.number != number && !host.is_hostile());
+        let disks: Vec<_> = others.map(|host| (host.number, &host.disk, record(host))).collect();
+        let host = &self.hosts[number];
+        self.checker.on_acknowledged(number, &Written { copies, ..written.clone() }, (&host.disk, record(host)), disks);
+    }
+
     fn persist(&mut self, number: usize, persist: Persist, writing: Option<&Writing>) {
         let own = self.hosts[number].id.0;
         if !self.has_liars() {
             self.checker.on_claims(number, &persist.members);
         }
         self.check_among_owners(number, &persist.members);
-        let proposes = self.note_proposals(number, &persist);
+        self.watch_persist(number, &persist);
+        let is_recovering =
+            self.hosts[number].recoveries > 0 || persist.history.iter().any(|change| matches!(change, HistoryChange::Join(_)));
+        let cause = writing.map_or(if is_recovering { Cause::Recovery(self.applied(number)) } else { Cause::Other }, Cause::Write);
         for change in &persist.records {
             let host = &self.hosts[number];
             let before = host.shadow.get(&change.key).cloned().unwrap_or_else(|| host.disk.record(change.key));
-            self.checker.on_change(number, own, &before, change, writing);
+            self.checker.on_change(number, own, &before, change, cause);
             if self.transcript.is_on() {
                 let (blob, record) = (transcript::blob(change.key.blob), self.transcript.record(&change.record));
                 self.note(Some(number), format_args!("persists {blob}={record}"));
@@ -236,11 +264,16 @@ impl World {
             let members = self.transcript.members(&persist.members);
             self.note(Some(number), format_args!("persists members [{members}]"));
         }
+        if self.transcript.is_on()
+            && let Some(text) = transcript::log_changes(&persist)
+        {
+            self.note(Some(number), format_args!("persists {text}"));
+        }
         if self.settings.plant == Some(Plant::AckBeforePersist) {
             let generation = self.hosts[number].this_generation();
             self.at(self.now, Event::Input(generation, Box::new(Input::Persisted(persist.id, Ok(())))));
         }
-        if self.hosts[number].doomed && (!persist.records.is_empty() || proposes) {
+        if self.hosts[number].doomed && !(persist.records.is_empty() && persist.pins.is_empty()) {
             self.hosts[number].doomed = false;
             let at = self.now + self.rng.random_range(0..self.plan.fsync);
             let generation = self.hosts[number].this_generation();
@@ -252,6 +285,7 @@ impl World {
 
     /// Begins an fsync if one is due.
     pub(super) fn sync(&mut self, number: usize) {
+        self.check_released(number);
         if self.hosts[number].disk.begin() {
             let took = self.fsync(number);
             if self.hosts[number].slow {
@@ -285,6 +319,7 @@ impl World {
             Queued::Persist(persist) => persist,
             Queued::Row { .. } | Queued::File { .. } | Queued::Unlink(_) => return,
         };
+        self.watch_history(number, &persist.history);
         for change in &persist.records {
             self.checker.on_durable(number, change);
             // A durable record needs no shadow.
@@ -292,10 +327,7 @@ impl World {
                 self.hosts[number].shadow.remove(&change.key);
             }
         }
-        persist.history.iter().for_each(|change| self.checker.on_saved(change));
         committed.handed_off.iter().for_each(|(hash, naming)| self.check_handoff(number, *hash, naming));
-        let sound = self.quorums.on_durable(self.hosts[number].id, &persist.history);
-        self.require_of_history(sound.map_err(|what| format!("n{number} has {what}")));
         self.checker.on_issued(self.hosts[number].id, persist.incarnation.unwrap_or_default());
         self.report.needed += self.checker.on_fresh(number, &committed.fresh, &mut self.report.spread);
         committed.dropped.iter().for_each(|dropped| self.checker.on_dropped(number, dropped));
@@ -381,6 +413,11 @@ impl World {
             if self.network.duplicates(&mut self.rng, &mut self.tally)
                 && let Some(at) = self.network.carry(parcel, self.now, &mut self.rng, &mut self.tally)
             {
+                self.at(at, Event::Request { to, back: None, request: request.clone(), bytes });
+            }
+            if self.plan.has(FaultKind::LateCall) && !self.healing && self.rng.random_ratio(1, 12) {
+                self.tally.acted(FaultKind::LateCall);
+                let at = self.now + self.rng.random_range(SECOND / 2..10 * SECOND);
                 self.at(at, Event::Request { to, back: None, request: request.clone(), bytes });
             }
             self.network.carry(parcel, self.now, &mut self.rng, &mut self.tally).map(|at| (to, at))

@@ -21,12 +21,16 @@ use rand::RngExt;
 
 use super::{Event, Host, SECOND, World};
 use crate::client::Wish;
+use crate::disk::Bytes;
 use crate::transcript;
 
 /// A seed with placement has this fraction of the seconds and of the writes of another.
 const SHORTER: u64 = 3;
 /// So many blobs are there from the start.
 const EARLY: u64 = 8;
+
+/// The payload of a bucket's settings.
+const NO_BYTES: Bytes = Bytes { seed: 0, size: 0 };
 
 /// What the world knows about placement.
 #[derive(Debug, Default)]
@@ -55,6 +59,11 @@ impl Placed {
 
     pub(super) fn on_loss(&mut self, now: u64, hash: Option<ContentHash>) {
         self.losses.push((now, hash));
+    }
+
+    /// How many copies of a payload may have been lost with a disk since then, or have rotted at any time.
+    pub(super) fn losses_of(&self, hash: ContentHash, since: u64) -> usize {
+        self.losses.iter().filter(|(at, lost)| lost.map_or(*at >= since, |lost| lost == hash)).count()
     }
 }
 
@@ -117,14 +126,27 @@ impl World {
         self.at(3 * SECOND, Event::Trouble);
         self.run_until(end);
         self.heal();
-        // One host may stay full or drained, unless the others need it.
-        for host in usize::from(!self.placed.is_fickle && !self.settings.owners && !self.placed.had_all)..self.hosts.len() {
+        self.relieve_placement();
+        self.come_to_rest(self.hosts.len());
+    }
+
+    /// Turns placement on in a seed of strong buckets, whose first host runs.
+    pub(super) fn begin_placement(&mut self) {
+        (self.placed.is_fickle, self.placed.has_zones) = (self.rng.random(), self.rng.random_ratio(1, 4));
+        self.checker.was_short = true;
+        self.set_copies_by_dice(0, 1);
+        self.at(2 * SECOND, Event::Stir);
+    }
+
+    /// Gives the hosts their space back. One may stay full or drained, unless the others need it.
+    pub(super) fn relieve_placement(&mut self) {
+        let spares_one = !self.placed.is_fickle && !self.settings.owners && !self.placed.had_all && !self.settings.strong;
+        for host in (usize::from(spares_one)..self.hosts.len()).filter(|_| self.placed.is_on()).collect::<Vec<_>>() {
             self.hosts[host].disk.give(None);
             if self.placed.is_fickle || self.is_drained(host) {
                 self.drain(host, false);
             }
         }
-        self.come_to_rest(self.hosts.len());
     }
 
     fn is_drained(&self, host: usize) -> bool {
@@ -202,6 +224,11 @@ impl World {
         (copies - usize::from(self.forger.is_some())).max(1)
     }
 
+    /// How many of so many copies must stay on honest hosts, whatever an operator has set so far.
+    pub(super) fn honest_copies(&self, copies: usize) -> usize {
+        self.promised(copies.min(self.placed.least.unwrap_or(usize::MAX)))
+    }
+
     /// Checks rule 1.
     pub(super) fn check_handoff(&mut self, number: usize, hash: ContentHash, naming: &[(RecordKey, Version)]) {
         self.note(Some(number), format_args!("hands off {}", transcript::hash(hash)));
@@ -235,6 +262,8 @@ impl World {
         let most = first.settings.copies.number().filter(|_| is_exact).unwrap_or(usize::MAX);
         here.iter().find_map(|hash| {
             let kept = running.iter().filter(|host| host.disk.platter().keeps(*hash)).count();
+            // A refused write of settings may leave a copy of no bytes.
+            let most = if *hash == NO_BYTES.hash() { usize::MAX } else { most };
             (!(due..=most).contains(&kept)).then(|| format!("{hash} has {kept} kept copies instead of {due}"))
         })
     }

@@ -1,20 +1,22 @@
-//! Checks the replies to conditional writes and to requests that wait until a write is visible on all nodes.
+//! Checks the replies to ordered writes, to barriers, and to requests that wait until a write is visible on all nodes.
 //!
 //! When a node reports a record as visible, the record must be on the disk of every member that the node trusts and
 //! considers alive.
 
-use gossip_cdn_protocol::history::disk::HistoryChange;
-use gossip_cdn_protocol::io::{Reply, Write};
+use gossip_cdn_protocol::history::outcome::RequestId;
+use gossip_cdn_protocol::io::Reply;
 use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::item::RecordKey;
-use gossip_cdn_protocol::{BlobId, Command, Input, NodeId, Persist, Record};
+use gossip_cdn_protocol::{BlobId, Command, Input, Record};
 
 use super::World;
+use super::buckets::Read;
 
 /// What the reply to a call is checked against.
 #[derive(Debug)]
 pub(super) enum Promise {
-    Conditional(Box<Write>),
+    Ordered(RequestId),
+    Read(Box<Read>),
     /// The record, and the hosts that must serve it.
     Visible(RecordKey, Record, Vec<usize>),
 }
@@ -32,9 +34,13 @@ impl World {
         Some(call)
     }
 
-    pub(super) fn check_promise(&mut self, call: ClientCall, reply: &Reply) {
+    pub(super) fn check_promise(&mut self, number: usize, call: ClientCall, reply: &Reply) {
         match (self.promises.remove(&call), reply) {
-            (Some(Promise::Conditional(write)), Reply::Write(result)) => self.checker.on_judged(&write, result),
+            (Some(Promise::Ordered(request)), Reply::Write(result)) => {
+                self.checker.on_answered(request, result);
+                self.read_back(result);
+            }
+            (Some(Promise::Read(read)), Reply::Barrier(result)) => self.on_barrier(number, read, *result),
             (Some(Promise::Visible(key, record, hosts)), Reply::Visible(true)) => {
                 for host in hosts {
                     let served = self.hosts[host].disk.record(key);
@@ -44,29 +50,5 @@ impl World {
             }
             _ => {}
         }
-    }
-
-    /// The origin of the versions that a host's history decides.
-    pub(super) fn history_origin(&self, host: usize) -> Option<NodeId> {
-        let core = self.hosts[host].core.as_ref()?;
-        Some(NodeId::of_history(core.history().founding()?.id, core.network()))
-    }
-
-    /// Tells the checkers of the conditional writes that a host sends. Returns whether there are any.
-    pub(super) fn note_proposals(&mut self, number: usize, persist: &Persist) -> bool {
-        let mut proposes = false;
-        let host = &self.hosts[number];
-        let leaves = persist.history.iter().any(|change| matches!(change, HistoryChange::Join(_)));
-        for change in &persist.history {
-            let HistoryChange::Keep(message) = change else { continue };
-            let Some((write, core)) = message.conditional_write().zip(host.core.as_ref()) else { continue };
-            let key = core.records().key(write.blob);
-            self.chronicle.on_internal(message.id.origin, &message.body);
-            self.checker.on_proposed(number, write, &host.shadow.get(&key).cloned().unwrap_or_else(|| host.disk.record(key)));
-            // The history that the host leaves may still decide the write, but the host lets go of the bytes.
-            self.checker.endanger(message.proposed_payload().filter(|_| leaves));
-            proposes = true;
-        }
-        proposes
     }
 }

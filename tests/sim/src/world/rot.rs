@@ -49,7 +49,7 @@ impl World {
         self.spoil(number, |disk| disk.lose(hash));
     }
 
-    fn spoil(&mut self, number: usize, spoil: impl FnOnce(&mut Disk)) {
+    pub(super) fn spoil(&mut self, number: usize, spoil: impl FnOnce(&mut Disk)) {
         let before = self.hosts[number].disk.image();
         spoil(&mut self.hosts[number].disk);
         let disks: Vec<_> = self.hosts.iter().map(|host| host.disk.platter()).collect();

@@ -2,23 +2,25 @@
 //! converge.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use gossip_cdn_protocol::model::calls::ClientCall;
 use gossip_cdn_protocol::model::item::{KeyHash, first_key};
 use gossip_cdn_protocol::model::summary::Summary;
-use gossip_cdn_protocol::{Command, ContentHash, Input, Node, StoreError};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Node, StoreError};
 use rand::{Rng, RngExt};
 
 use super::locks::Contenders;
 use super::{Event, SECOND, World};
+use crate::client::{Wish, key};
 use crate::faults::FaultKind;
 use crate::network::Cut;
 
 /// Milliseconds.
 const YEAR: i64 = 365 * 86_400_000;
 /// A healed network must be at rest after this many microseconds. That is several of the core's longest pauses.
-const HEALING: u64 = 120 * SECOND;
+pub(super) const HEALING: u64 = 120 * SECOND;
 /// The most hosts that join later.
 const NEWCOMERS: usize = 2;
 /// The fewest kinds of fault that must have acted in a seed.
@@ -31,7 +33,7 @@ const EARLY: u32 = 16;
 const FEWEST_WRITES: u64 = 100;
 
 /// Faults that begin at some moment. The others are weather.
-const TROUBLES: [FaultKind; 20] = [
+const TROUBLES: [FaultKind; 25] = [
     FaultKind::OneWayCut,
     FaultKind::Partition,
     FaultKind::CrashKeeping,
@@ -52,6 +54,11 @@ const TROUBLES: [FaultKind; 20] = [
     FaultKind::CopiedDisk,
     FaultKind::RottenByte,
     FaultKind::Liar,
+    FaultKind::LostDisk,
+    FaultKind::FullDisk,
+    FaultKind::DamagedRecord,
+    FaultKind::LostMajority,
+    FaultKind::RashRecovery,
 ];
 
 impl World {
@@ -136,20 +143,30 @@ impl World {
     }
 
     fn write_at(&mut self, host: usize) {
-        let blob = self.client.choose(&mut self.rng);
+        // A history that may fork decides nothing reliably.
+        let has_log = !(self.careless || self.settings.placement && !self.settings.strong && self.founders.is_empty());
+        let blob = self.client.choose(&mut self.rng).filter(|blob| has_log || !blob.is_of_key());
+        if blob.is_some_and(BlobId::is_of_key) && !self.has_bucket(host) {
+            self.ask_for_write(host, Wish::make_bucket());
+            return;
+        }
         let record = blob.and_then(|blob| self.hosts[host].core.as_ref().map(|core| core.records().record(core.records().key(blob))));
         let record = record.and_then(Result::ok).unwrap_or_default();
         let mut wish = self.client.wish(blob, &record, &mut self.rng);
-        // A history that may fork decides nothing reliably.
-        wish.write.condition.take_if(|_| self.careless || self.settings.placement && self.founders.is_empty());
+        wish.write.condition.0.retain(|_| has_log);
         self.ask_for_write(host, wish);
         if let Some(blob) = blob.filter(|_| self.rng.random_ratio(1, 8)) {
             self.ask_by_dice(host, blob);
         }
     }
 
+    /// Whether a host has the settings of the eventual bucket.
+    pub(super) fn has_bucket(&self, host: usize) -> bool {
+        self.record(host, key("")).winner().is_some()
+    }
+
     /// A client reads, or sends another command than a write.
-    fn ask_by_dice(&mut self, host: usize, blob: gossip_cdn_protocol::BlobId) {
+    fn ask_by_dice(&mut self, host: usize, blob: BlobId) {
         let call: ClientCall = self.client_call();
         let mut middle = [0; 32];
         self.rng.fill_bytes(&mut middle);
@@ -221,7 +238,7 @@ impl World {
                     self.hosts[host].lies = true;
                 } else {
                     self.hosts[host].full = true;
-                    self.hosts[host].disk.run_short(true);
+                    self.run_short(host, true);
                 }
                 self.relieve_later(host);
             }
@@ -234,7 +251,7 @@ impl World {
             FaultKind::Leave => self.leave_for_a_while(host),
             FaultKind::BootstrapDown => {
                 self.registry.down = true;
-                let at = self.now + self.rng.random_range(SECOND..20 * SECOND);
+                let at = self.after_a_while(SECOND..20 * SECOND);
                 self.at(at, Event::BootstrapUp);
             }
             FaultKind::SlowHost => {
@@ -244,7 +261,7 @@ impl World {
             }
             FaultKind::Pause => {
                 if self.hosts[host].core.is_some() {
-                    self.hosts[host].paused_until = self.now + self.rng.random_range(SECOND / 2..10 * SECOND);
+                    self.hosts[host].paused_until = self.after_a_while(SECOND / 2..10 * SECOND);
                 }
             }
             FaultKind::NewAddress => {
@@ -260,7 +277,21 @@ impl World {
                 self.hosts[host].slanders = true;
                 self.relieve_later(host);
             }
-            FaultKind::ClockDrift
+            FaultKind::LostDisk => self.lose_disk_by_dice(host),
+            FaultKind::FullDisk => {
+                self.acted(kind);
+                self.fill(host, true);
+                self.relieve_later(host);
+            }
+            FaultKind::DamagedRecord => self.damage_by_dice(host),
+            FaultKind::LostMajority => self.lose_majority(),
+            FaultKind::RashRecovery => self.recover_rashly(host),
+            FaultKind::CutAfterEpoch
+            | FaultKind::LateCall
+            | FaultKind::LoneNodes
+            | FaultKind::LostFounder
+            | FaultKind::SleepingVoter
+            | FaultKind::ClockDrift
             | FaultKind::LostRequest
             | FaultKind::LostAnswer
             | FaultKind::Duplicate
@@ -274,7 +305,7 @@ impl World {
 
     pub(super) fn cut_for_a_while(&mut self, cut: Cut, seconds: u64) {
         let number = self.network.cut(cut);
-        let at = self.now + self.rng.random_range(SECOND..seconds * SECOND);
+        let at = self.after_a_while(SECOND..seconds * SECOND);
         self.at(at, Event::Mend(number));
     }
 
@@ -284,9 +315,18 @@ impl World {
             if self.settings.owners && !self.hosts[host].is_hostile() && self.rng.random_ratio(1, 4) {
                 self.rotate(host);
             }
-            let at = self.now + self.rng.random_range(SECOND / 10..15 * SECOND);
-            self.at(at, Event::Start(host));
+            self.start_later(host);
         }
+    }
+
+    pub(super) fn start_later(&mut self, host: usize) {
+        let at = self.after_a_while(SECOND / 10..15 * SECOND);
+        self.at(at, Event::Start(host));
+    }
+
+    /// When a fault ends that lasts for so many microseconds in a long seed.
+    fn after_a_while(&mut self, range: Range<u64>) -> u64 {
+        self.now + self.rng.random_range(range) / self.plan.haste
     }
 
     /// Kills a host, and loses everything that waits for its disk or everything after the first steps.
@@ -333,7 +373,7 @@ impl World {
     }
 
     fn relieve_later(&mut self, host: usize) {
-        let at = self.now + self.rng.random_range(SECOND..10 * SECOND);
+        let at = self.after_a_while(SECOND..10 * SECOND);
         self.at(at, Event::Relief(host));
     }
 
@@ -359,7 +399,7 @@ impl World {
         self.input(host, Input::Command(call, Command::Leave));
         let generation = self.hosts[host].this_generation();
         self.at(self.now + SECOND / 2, Event::Stop(generation));
-        let at = self.now + self.rng.random_range(SECOND..15 * SECOND);
+        let at = self.after_a_while(SECOND..15 * SECOND).max(self.now + SECOND);
         self.at(at, Event::Start(host));
     }
 
@@ -371,6 +411,7 @@ impl World {
         self.registry.down = false;
         let is_trouble = |event: &Event| {
             matches!(event, Event::Write | Event::Say | Event::Trouble | Event::Stop(_) | Event::Doom(_) | Event::PutBack(_))
+                || matches!(event, Event::Visit | Event::Recover)
         };
         self.queue.retain(|_, event| !is_trouble(event));
         for host in 0..self.hosts.len() {
@@ -401,7 +442,9 @@ impl World {
         let end = self.now + HEALING;
         while self.now < end && self.checker.failure().is_none() && self.any_gap().is_some() {
             self.run_for(Duration::from_millis(500));
-            self.join_histories();
+            if !self.settings.strong {
+                self.join_histories();
+            }
         }
         if let Some(gap) = self.any_gap() {
             self.checker.fail(format!("{gap}, {} s after the network healed", HEALING / SECOND));

@@ -23,8 +23,13 @@ impl World {
             self.note(Some(number), format_args!("-> {whom}  fetch [{}]", wants.join(" ")));
         }
         let host = &mut self.hosts[number];
+        let is_for_pins = host.core.as_ref().is_some_and(|core| core.is_pinning(fetch.transfer));
         for wanted in &fetch.wants {
-            let twice = host.landings.values().any(|landing| landing.results.iter().any(|(hash, _)| *hash == wanted.hash));
+            let twice = host
+                .landings
+                .values()
+                .filter(|landing| landing.is_for_pins == is_for_pins)
+                .any(|landing| landing.results.iter().any(|(hash, _)| *hash == wanted.hash));
             self.checker.require(!twice, || format!("n{number} fetches {} twice at once", wanted.hash));
         }
         let generation = host.this_generation();
@@ -33,9 +38,19 @@ impl World {
         host.fetches.insert(fetch.transfer);
         let size = fetch.wants[0].size;
         let lane = Lane::of(size, fetch.rate.is_some(), !fetch.cache.is_empty());
-        let landing = Landing { from: fetch.from.id, lane, in_flight: lane.in_flight(size), open: 0, cache: fetch.cache.clone(), results };
+        let landing = Landing {
+            from: fetch.from.id,
+            lane,
+            in_flight: lane.in_flight(size),
+            is_for_pins,
+            open: 0,
+            cache: fetch.cache.clone(),
+            results,
+        };
         host.landings.insert(fetch.transfer, landing);
-        self.check_in_flight(number, &fetch, lane);
+        if !is_for_pins {
+            self.check_in_flight(number, &fetch, lane);
+        }
         self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: generation, transfer: fetch.transfer, results: silence });
         let Some(to) = to else { return };
         if let Some(at) =
@@ -50,9 +65,10 @@ impl World {
         let host = &self.hosts[number];
         let is_guest = |from: Option<NodeId>| !host.is_hostile() && from.is_some_and(|from| self.is_hostile(from));
         let is_same_peer = |landing: &&Landing| landing.from == fetch.from.id || is_guest(landing.from) && is_guest(fetch.from.id);
-        let others = || host.landings.iter().filter(|(id, other)| **id != fetch.transfer && other.lane == lane).map(|(_, other)| other);
+        let running = || host.landings.iter().filter(|(_, landing)| !landing.is_for_pins);
+        let others = || running().filter(|(id, other)| **id != fetch.transfer && other.lane == lane).map(|(_, other)| other);
         let from_peer = others().filter(is_same_peer).map(|other| other.in_flight).sum();
-        let fits = host.landings.len() <= MAX_RUNNING && lane.has_room(from_peer, others().map(|other| other.in_flight).sum());
+        let fits = running().count() <= MAX_RUNNING && lane.has_room(from_peer, others().map(|other| other.in_flight).sum());
         self.checker.require(fits, || format!("n{number} has more bytes in flight than its limits allow"));
     }
 

@@ -337,7 +337,7 @@ impl Host {
 
 pub(super) fn founded(seed: u64, count: usize) -> Net {
     let mut net = Net::new(seed, count);
-    net.with(0, |replica, world, out| replica.found(world, Instant(0), out));
+    net.with(0, |replica, world, out| replica.found(world, Instant(0), true, out));
     net.until("all vote", |net| (0..count).all(|place| net.voters(place) == count.min(MAX_VOTERS)));
     net
 }

@@ -56,7 +56,7 @@ impl Network for Everybody {
 }
 
 fn founding() -> Founding {
-    Founding { id: uuid::Uuid::from_u128(1), founder: node(OTHER), others: [None; 2] }
+    Founding { id: uuid::Uuid::from_u128(1), founder: node(OTHER), others: [None; 2], descent: None, began_empty: true }
 }
 
 fn call(ask: Ask) -> HistoryCall {

@@ -1,0 +1,79 @@
+//! The `recover` command: lets the surviving nodes go on after a majority of the voters is lost for good.
+
+use std::time::Duration;
+
+use awc::http::Method;
+use clap::Args;
+use serde_json::Value;
+
+use super::client::Client;
+use super::error::{CommandError, Tally};
+use super::screen::{Screen, entries, text_of};
+use super::{Connection, Outcome, lost};
+
+/// How long a node may take to recover. It first fetches the records of every survivor.
+const RECOVERING: Duration = Duration::from_secs(3600);
+/// How often to ask whether the new voters answer.
+const ASK: Duration = Duration::from_millis(250);
+/// How long to wait for them.
+const SETTLING: Duration = Duration::from_secs(300);
+
+/// Arguments of `recover`.
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// Recover, although the last writes may be lost. Without this flag, the command only shows what it would do
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: RecoverArgs) -> Outcome {
+    let client = connection.admin().await?;
+    let mut patient = client.clone();
+    patient.time_limit = RECOVERING;
+    let answer = patient.change(Method::POST, &format!("/-/recover?confirm={yes}")).await?;
+    screen.note(&risk(&answer));
+    if !yes {
+        return Err(CommandError::Usage(
+            "nothing was changed. Start every node that still has its data, and make sure that the others stay down. If a majority is \
+             still missing, run this command again with --yes, at one node only"
+                .into(),
+        ));
+    }
+    await_majority(&client).await?;
+    screen.note(&format!("recovered: the live nodes use the new history {}, and accept writes again", text_of(&answer, "history")));
+    if lost::print(screen, &client, false).await? == 0 {
+        screen.note("every blob and object that the live nodes know has its content");
+    }
+    Ok(Tally::default())
+}
+
+/// Names the absent voters, and says what a recovery without them can cost.
+fn risk(answer: &Value) -> String {
+    if answer["voters"] == 0 {
+        return "this node belongs to no history. A recovery creates one, with the live nodes as its voters".into();
+    }
+    let line = |voter: &Value| format!("  {}  {}\n", text_of(voter, "id"), text_of(voter, "address"));
+    format!(
+        "a majority of the {} voting nodes does not answer. These voters are absent:\n{}Writes that only they know may be lost, even if \
+         they were acknowledged. An absent voter that is only cut off may go on answering requests until it hears of the recovery.",
+        text_of(answer, "voters"),
+        String::from_iter(entries(answer, "absent").map(line))
+    )
+}
+
+/// Waits until a majority of the new voters has joined the new history.
+async fn await_majority(client: &Client) -> Result<(), CommandError> {
+    let deadline = tokio::time::Instant::now() + SETTLING;
+    loop {
+        match client.success(client.read("/readyz?strong").send()).await {
+            Ok(_) => return Ok(()),
+            Err(CommandError::Failed(_)) if tokio::time::Instant::now() < deadline => tokio::time::sleep(ASK).await,
+            Err(error) => {
+                let text = format!("the node has created a new history, but is not ready yet; see `gossip-cdn doctor`: {error}");
+                return Err(CommandError::Failed(text));
+            }
+        }
+    }
+}

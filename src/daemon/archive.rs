@@ -1,0 +1,71 @@
+//! Saves the messages of a history that this node has left to a file in its data folder.
+//!
+//! A node leaves its history by `adopt-history`, by a recovery, or by following a later timeline. The API then shows
+//! only the new history, but the store keeps the old messages.
+//!
+//! 1. The file `messages-<history id>.jsonl` has one delivered message a line, like `gossip-cdn history --json`.
+//! 2. A file gets its name only when it is complete. A missing file is written at the next start, so neither a crash
+//!    nor a full disk loses it.
+//! 3. A history without messages from users gets no file.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use gossip_cdn_http::describe_message;
+use gossip_cdn_protocol::history::disk::Founding;
+use gossip_cdn_store::Store;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+/// How many messages are read from one view of the store.
+const PAGE: usize = 1000;
+
+/// Writes the missing files now, and again whenever `joined` changes. Ends with the driver.
+pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<()>) {
+    loop {
+        let (store, dir) = (store.clone(), dir.clone());
+        if let Err(error) = spawn_blocking(move || save_missing(&store, &dir)).await.unwrap_or_else(|error| Err(error.into())) {
+            tracing::warn!("cannot save the messages of an earlier history to a file: {error}; the node will try again at its next start");
+        }
+        if joined.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
+    for (founding, size) in store.histories_set_aside().map_err(io::Error::other)? {
+        let path = dir.join(format!("messages-{}.jsonl", founding.id));
+        if size.messages == 0 || path.exists() {
+            continue;
+        }
+        let unfinished = dir.join("tmp").join("messages.jsonl");
+        let mut file = BufWriter::new(File::create(&unfinished)?);
+        let messages = write_messages(store, founding, &mut file)?;
+        if messages == 0 {
+            fs::remove_file(unfinished)?;
+            continue;
+        }
+        file.into_inner()?.sync_data()?;
+        fs::rename(unfinished, &path)?;
+        tracing::warn!(history = %founding.id, messages, file = %path.display(), "this node has left a message history, and saved its messages");
+    }
+    Ok(())
+}
+
+/// Returns how many messages it wrote.
+fn write_messages(store: &Store, founding: Founding, file: &mut impl Write) -> io::Result<u64> {
+    let (me, mut after, mut count) = (store.identity().id, 0, 0);
+    loop {
+        let page = store.history_of(founding.id).and_then(|history| history.map_or(Ok(Vec::new()), |history| history.page(after, PAGE)));
+        let page = page.map_err(io::Error::other)?;
+        let Some((last, _)) = page.last() else { return Ok(count) };
+        after = last.index;
+        for (place, message) in page.into_iter().filter(|(_, message)| !message.is_internal()) {
+            serde_json::to_writer(&mut *file, &describe_message(message, Some(place), me))?;
+            file.write_all(b"\n")?;
+            count += 1;
+        }
+    }
+}

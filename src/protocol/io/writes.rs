@@ -1,0 +1,169 @@
+//! The commands and replies with which clients write blobs, and read them consistently.
+
+use std::time::Duration;
+
+use crate::model::condition::{Change, Condition, Rejection};
+use crate::model::error::StoreError;
+use crate::model::ids::{BlobId, ContentHash};
+use crate::model::layout::NoPlace;
+use crate::model::object::ObjectError;
+use crate::model::version::{Payload, VersionId};
+
+/// A write. The log orders it if its bucket is strong, if it changes a bucket's settings, or if its condition asks for
+/// that ([`Condition::needs_order`]). Otherwise this node alone judges it.
+#[derive(Debug, Clone)]
+pub struct Write {
+    /// The blob; if there is none, the core makes a new GUID.
+    pub blob: Option<BlobId>,
+    /// The change to the blob.
+    pub change: Change,
+    /// The preconditions.
+    pub condition: Condition,
+    /// The client's name for an ordered write. All attempts with the same name, blob and bytes get one answer at any
+    /// node, even a rejection, and write at most once. To try again after a rejection, use another name.
+    pub name: Option<String>,
+    /// The blob's bucket, if the request names it and the change has no payload that does.
+    pub bucket: Option<String>,
+    /// On how many nodes it must be durable before the reply; at least 1, this one.
+    pub copies: usize,
+    /// How long to wait for the others.
+    pub timeout: Duration,
+}
+
+impl Write {
+    /// A write without a condition or a name, which waits for no more copies than its bucket demands.
+    pub fn new(blob: Option<BlobId>, change: Change) -> Self {
+        Self { blob, change, condition: Condition::default(), name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
+    }
+
+    /// The name of the blob's bucket, if the write tells it.
+    pub fn bucket(&self) -> Option<&str> {
+        let object = if let Change::Put(payload) = &self.change { payload.object.as_deref() } else { None };
+        object.map(|object| object.bucket.as_str()).or(self.bucket.as_deref())
+    }
+}
+
+/// A write that is durable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Written {
+    /// The blob.
+    pub blob: BlobId,
+    /// The version made. Its origin is a history if the write was ordered.
+    pub version: VersionId,
+    /// Its payload; `None` if the write was a delete.
+    pub payload: Option<Payload>,
+    /// Whether a live winner was replaced.
+    pub replaced: bool,
+    /// Whether an earlier request of the same name had made the version.
+    pub is_repeat: bool,
+    /// On how many nodes it is known to be durable, this one included.
+    pub copies: usize,
+}
+
+/// Why a write failed. It has changed nothing, unless the variant says otherwise.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WriteError {
+    /// A precondition does not hold. This is the winner's payload, if it has one.
+    Unexpected(Option<ContentHash>),
+    /// The blob to delete or restore was never written.
+    Unknown,
+    /// The blob to delete is deleted already, by that version.
+    Deleted(VersionId),
+    /// The version to restore is not live, or is a tombstone.
+    NoSuchVersion,
+    /// The write would replace another payload, and may only create one.
+    Exists,
+    /// The write is to a strong bucket that has no live settings.
+    NoBucket,
+    /// The bucket has objects.
+    BucketNotEmpty,
+    /// The bytes of the version to restore are not here yet. If the node wrote the version again now, perhaps no node
+    /// would keep them.
+    NotHere(ContentHash),
+    /// The bucket, key or headers break a rule, or do not belong to the GUID.
+    Object(ObjectError),
+    /// The network has no place for the payload.
+    NoPlace(NoPlace),
+    /// No other node has room for a second copy, or the disks of a majority of the voters are full.
+    NoRoom,
+    /// No other node took the bytes in time.
+    NoSecondCopy,
+    /// The GUID names another owner.
+    OtherOwner,
+    /// Too many writes wait.
+    Busy,
+    /// The write could not be ordered.
+    Unavailable(Unavailable),
+    /// The write was submitted for ordering, but this node has not seen it decided. It may still take effect.
+    Undecided,
+    /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
+    StampsExhausted,
+    /// So many nodes wrote this blob that other nodes would reject a record that names them all
+    /// ([`crate::model::record::MAX_BYTES`]).
+    HistoryTooLong,
+    /// The node is giving up its key, because another node has it too. It does not have a new one yet.
+    KeyTaken,
+    /// The disk failed.
+    Store(StoreError),
+}
+
+impl From<Rejection> for WriteError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Unexpected(winner) => Self::Unexpected(winner),
+            Rejection::Unknown => Self::Unknown,
+            Rejection::Deleted(version) => Self::Deleted(version),
+            Rejection::NoSuchVersion => Self::NoSuchVersion,
+            Rejection::Exists => Self::Exists,
+            Rejection::NoBucket => Self::NoBucket,
+            Rejection::BucketNotEmpty => Self::BucketNotEmpty,
+            Rejection::NoRoom => Self::NoRoom,
+            Rejection::StampsExhausted => Self::StampsExhausted,
+            Rejection::HistoryTooLong => Self::HistoryTooLong,
+        }
+    }
+}
+
+/// What a barrier is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Barrier {
+    /// A read of one key.
+    Read,
+    /// A read of several keys. The caller reads them from one view of the store, and begins again if
+    /// [`super::Counters::early_versions`] has changed by then.
+    List,
+    /// A check that writes are possible. A majority of the voters must answer, where half of them suffice for a read.
+    Quorum,
+}
+
+/// Why this node cannot order a write, or cannot tell what the latest state is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unavailable {
+    /// Too few voters answer.
+    NoMajority,
+    /// The network has no history, and is too large to found one by itself.
+    NoHistory,
+    /// A trusted node belongs to another history, which takes precedence.
+    Superseded,
+    /// This node has not caught up with the others yet.
+    CatchingUp,
+    /// This node's disk is too full to apply the log.
+    DiskFull,
+    /// Too many requests wait.
+    Busy,
+    /// The node is stopping, or its store has failed.
+    Stopping,
+}
+
+/// Why a recovery failed. No new history was founded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecoverError {
+    /// The network is closed, and this node does not belong to its founder.
+    NotFounder,
+    /// Another recovery is under way at this node.
+    Busy,
+    /// The records of that surviving node could not be fetched.
+    Unreachable(crate::model::ids::NodeId),
+    /// This node is stopping, has joined another history meanwhile, or is about to.
+    Interrupted,
+}

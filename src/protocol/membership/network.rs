@@ -1,0 +1,51 @@
+//! The view of the members that the message history gets.
+
+use std::time::Duration;
+
+use rand::rngs::ChaCha8Rng;
+
+use super::Membership;
+use crate::history::reconfiguration::VOTER_GRACE;
+use crate::history::replica::Network;
+use crate::model::ids::NodeId;
+use crate::model::member::MemberState;
+
+impl Network for Membership {
+    fn is_live(&self, node: NodeId) -> bool {
+        Self::is_live(self, node)
+    }
+
+    fn vacated_after(&self, node: NodeId) -> Option<Duration> {
+        if self.vacating.contains(&node) {
+            return Some(Duration::ZERO);
+        }
+        let member = self.member(node).filter(|member| member.state == MemberState::Forgotten)?;
+        // One that was expelled cannot come back.
+        Some(if member.is_expelled() { Duration::ZERO } else { VOTER_GRACE })
+    }
+
+    fn has_met(&self, node: NodeId) -> bool {
+        Self::has_met(self, node) && self.speaks_for_history(node)
+    }
+
+    fn trusts(&self, node: NodeId) -> bool {
+        Self::trusts(self, node)
+    }
+
+    fn account(&self, node: NodeId) -> NodeId {
+        Self::account(self, node)
+    }
+
+    fn few(&self, n: usize, rng: &mut ChaCha8Rng) -> Vec<NodeId> {
+        self.pick_some(n, &[], rng)
+    }
+
+    fn all(&self, most: usize) -> Option<Vec<NodeId>> {
+        (self.met_count() <= most).then(|| self.acquaintance.met().ids().collect())
+    }
+
+    /// As `live` chooses them.
+    fn next(&self, n: usize) -> Vec<NodeId> {
+        self.live.successors(self.me.id, n)
+    }
+}

@@ -1,0 +1,217 @@
+//! The calls of ordered writes: pins, requests to the coordinator, read barriers, and recovery.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{BodyError, RecordEntry, Rules, at_most, validate_entries};
+use crate::history::disk::Founding;
+use crate::history::ordered::{Accepted, MAX_BATCH};
+use crate::history::outcome::RequestId;
+use crate::history::rpc::validate_accepted;
+use crate::model::admission::Seal;
+use crate::model::condition::Condition;
+use crate::model::horizon::Horizon;
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::record::{content_size, record_size};
+use crate::model::version::{Content, MAX_SIZE, Malformed};
+
+/// Most pins that a node holds for others.
+pub const MAX_PINS: usize = 16_384;
+/// Most pins in one call: as many small payloads as one transfer carries.
+pub const MAX_PINS_ASKED: usize = 128;
+/// Largest request for an ordered write, in bytes of JSON. A usual one has about a thousand.
+pub const MAX_REQUEST_BYTES: usize = 1 << 20;
+
+/// A request for an ordered write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteRequest {
+    /// Its name, and the blob.
+    pub id: RequestId,
+    /// The node that has the client and the bytes.
+    pub origin: NodeId,
+    /// The origin's period. The request is valid in that period and the next one.
+    pub period: u64,
+    /// The new content of the blob.
+    pub content: Content,
+    /// The preconditions.
+    #[serde(default, skip_serializing_if = "is_unconditional")]
+    pub condition: Condition,
+    /// The settings of the blob's bucket, if they must be live.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<BlobId>,
+    /// The origin's versions of the blob and of these settings that this history did not write. Gossip may not have
+    /// brought them to the coordinator yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub seen: Vec<RecordEntry>,
+    /// The origin's signature, where a guest may vote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seal: Option<Seal>,
+}
+
+fn is_unconditional(condition: &Condition) -> bool {
+    condition.0.is_empty()
+}
+
+impl WriteRequest {
+    /// About how many bytes of JSON it takes; never too few.
+    pub fn weight(&self) -> usize {
+        let seen: usize = self.seen.iter().map(|entry| record_size(&entry.versions)).sum();
+        256 + content_size(&self.content) + self.condition.weight() + seen
+    }
+}
+
+/// Requests for the coordinator. A voter that does not coordinate passes them on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Submission {
+    /// The history that is to decide them.
+    #[serde(rename = "h")]
+    pub history: Uuid,
+    /// The requests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub requests: Vec<WriteRequest>,
+    /// The sender waits until this slot is decided, even if it is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<u64>,
+}
+
+/// The answer to a [`Submission`]. The outcomes come through the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Submitted {
+    /// Whether the receiver is a voter of that history that is able to judge writes.
+    pub taken: bool,
+    /// The coordinator that it follows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coordinator: Option<NodeId>,
+}
+
+/// Asks a node to fetch payloads from the sender, and to pin them. The answer comes when all are durable or have
+/// failed, and after a second at the latest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinRequest {
+    /// The history that is to decide the writes.
+    #[serde(rename = "h")]
+    pub history: Uuid,
+    /// The pins.
+    pub pins: Vec<WantedPin>,
+}
+
+/// One pin of a [`PinRequest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantedPin {
+    /// The request that will name the payload.
+    pub request: RequestId,
+    /// The period of that request.
+    pub period: u64,
+    /// The payload.
+    pub hash: ContentHash,
+    /// Its length in bytes.
+    pub size: u64,
+}
+
+/// The answer to a [`PinRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinAnswer {
+    /// One for each pin, in the same order.
+    pub states: Vec<PinState>,
+}
+
+/// How far a pin is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PinState {
+    /// The pin and the bytes are durable.
+    Held,
+    /// They are on their way. Ask again.
+    Pending,
+    /// The receiver has no room for the bytes.
+    NoRoom,
+    /// The transfer failed, or the receiver cannot take this pin now.
+    Failed,
+}
+
+/// The question of a read barrier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastVoteRequest {
+    /// The sender's history.
+    #[serde(rename = "h")]
+    pub history: Uuid,
+}
+
+/// The answer to a [`LastVoteRequest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastVote {
+    /// The greatest slot that the receiver has accepted or decided. Absent if it belongs to another history, or may
+    /// have forgotten a vote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<u64>,
+}
+
+/// Tells a node that a recovery begins, or has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Freeze {
+    /// The first history of the line that is recovered. A node of another line goes on voting.
+    pub ancestor: Option<Uuid>,
+    /// The sender's timeline. A node of a later one goes on voting too, because the call may arrive after the recovery.
+    pub timeline: u16,
+    /// The recovery has failed, so the receiver votes again.
+    pub is_over: bool,
+}
+
+/// What a node had when it stopped voting.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Frozen {
+    /// Its history.
+    pub founding: Option<Founding>,
+    /// The last slot decided there.
+    pub decided: u64,
+    /// What it has accepted for later slots.
+    pub accepted: BTreeMap<u64, Accepted>,
+    /// The pinned payloads that it holds.
+    pub pinned: Vec<ContentHash>,
+    /// Whether it wants a vote.
+    pub votes: bool,
+}
+
+impl Rules for Submission {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        at_most(self.requests.len(), MAX_BATCH)?;
+        horizon.counts(self.slot)?;
+        for request in &self.requests {
+            horizon.counts([request.period])?;
+            at_most(request.weight(), MAX_REQUEST_BYTES)?;
+            validate_entries(&request.seen, 2, horizon)?;
+            request.content.validate()?;
+            request.content.fits(request.id.blob).map_err(Malformed::from)?;
+        }
+        Ok(())
+    }
+}
+
+impl Rules for PinRequest {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        at_most(self.pins.len(), MAX_PINS_ASKED)?;
+        horizon.counts(self.pins.iter().map(|pin| pin.period))?;
+        if self.pins.iter().any(|pin| pin.size > MAX_SIZE) { Err(Malformed::TooLarge.into()) } else { Ok(()) }
+    }
+}
+
+impl Rules for LastVote {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        Ok(horizon.counts(self.slot)?)
+    }
+}
+
+impl Rules for Box<Frozen> {
+    fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
+        horizon.counts([self.decided])?;
+        at_most(self.pinned.len(), 2 * MAX_PINS)?;
+        Ok(validate_accepted(&self.accepted, horizon)?)
+    }
+}
+
+impl Rules for Submitted {}
+impl Rules for PinAnswer {}
+impl Rules for LastVoteRequest {}
+impl Rules for Freeze {}

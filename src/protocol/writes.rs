@@ -1,0 +1,350 @@
+//! Strong consistency: linearizable writes and reads on top of the Paxos log (proposal 0036).
+//!
+//! ```text
+//!  origin            second node          coordinator            every node
+//!  pin the bytes ──> fetch and pin ──┐
+//!  submit the request <──────────────┘──> judge, propose ──────> merge the version, end the pins
+//!  answer the client <───────────────────────────────────────────┘
+//! ```
+//!
+//! The **origin** is the node that has the client. Only metadata goes through the log: the coordinator (the Paxos
+//! leader) judges each request by its own records, and logs the finished version. Other nodes only merge it.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`consistency`] | which blobs are in strong buckets |
+//! | `origin` | takes a client's write through its stages |
+//! | `pins` | keeps the bytes on two disks until the write is decided |
+//! | `queue` | holds the requests, and forwards them to the coordinator |
+//! | `judge` | turns requests into the outcomes of one slot |
+//! | `barrier` | makes a read wait for all writes that were acknowledged before it |
+//!
+//! 1. A write is acknowledged only when a majority has its version, and two disks have its bytes.
+//! 2. A request takes effect at most once, however often it is repeated.
+//! 3. A write that fails has changed nothing, unless the error is [`crate::io::WriteError::Undecided`].
+
+mod barrier;
+pub mod consistency;
+mod judge;
+mod origin;
+mod pins;
+mod queue;
+mod round_trips;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand::rngs::ChaCha8Rng;
+
+use self::barrier::Barriers;
+use self::origin::Origin;
+use self::pins::Pins;
+use self::queue::Queue;
+use crate::history::outcome::{Outcomes, Pin, PinChange, RequestId};
+use crate::history::replica::Replica;
+use crate::io::{Barrier, Counters, FetchError, Outbox, Output, Unavailable, Write, WriteError, Written};
+use crate::membership::Membership;
+use crate::model::admission::Credentials;
+use crate::model::calls::{ClientCall, PeerCall, PersistId, Target, TransferId};
+use crate::model::error::StoreError;
+use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::member::Member;
+use crate::model::owner::OwnerId;
+use crate::model::stamp::HybridClock;
+use crate::model::time::{Instant, Now};
+use crate::placement::Placement;
+use crate::placement::transfer::Transfers;
+use crate::planted::{Bug, is_planted};
+use crate::store::Store;
+use crate::sync::records::Records;
+use crate::wire::{Answer, PinRequest, Request, Submission, Submitted};
+
+/// The state machines of ordered writes and read barriers.
+#[derive(Debug)]
+pub(crate) struct Writes {
+    origin: Origin,
+    pins: Pins,
+    queue: Queue,
+    barriers: Barriers,
+    /// The voters whose last vote said that their disk is at its reserve.
+    full_voters: BTreeSet<NodeId>,
+}
+
+/// What [`Writes`] borrows from its node for one step.
+pub(crate) struct Context<'a, S> {
+    pub(crate) now: Now,
+    pub(crate) members: &'a Membership,
+    /// `None` in an open network.
+    pub(crate) credentials: Option<&'a Credentials>,
+    pub(crate) records: &'a Records<S>,
+    pub(crate) history: &'a Replica,
+    pub(crate) placement: &'a Placement,
+    pub(crate) transfers: &'a mut Transfers,
+    pub(crate) clock: &'a mut HybridClock,
+    pub(crate) rng: &'a mut ChaCha8Rng,
+    pub(crate) counters: &'a mut Counters,
+    /// What the node has to do after the step, in this order.
+    pub(crate) effects: Vec<Effect>,
+}
+
+/// What [`Writes`] asks its node to do.
+pub(crate) enum Effect {
+    /// Call that peer, and report the result with [`Writes::on_answer`].
+    Call(Target, Request, NodeId, WritePurpose),
+    Answer(PeerCall, Answer),
+    /// Fetch decided slots from that node.
+    FetchSlots(NodeId),
+    /// A client's write is durable here. Answer when it has so many copies, or after the timeout.
+    Written(ClientCall, Written, usize, Duration),
+    Output(Output),
+}
+
+/// The purpose of a call. The node hands it back with the result.
+#[derive(Debug, Clone)]
+pub(crate) enum WritePurpose {
+    /// For these clients, each with the period of its pin. The call was made then.
+    Pin(Vec<(ClientCall, u64)>, Instant),
+    Submit,
+    /// For the round with that number. The call was made then.
+    Barrier(u64, Instant),
+}
+
+impl<S: Store> Context<'_, S> {
+    fn me(&self) -> NodeId {
+        self.members.me().id
+    }
+
+    fn output(&mut self, output: Output) {
+        self.effects.push(Effect::Output(output));
+    }
+
+    /// Calls a peer. Returns false if its address is unknown.
+    fn call(&mut self, peer: NodeId, request: Request, purpose: WritePurpose) -> bool {
+        let Some(target) = self.members.target(peer) else { return false };
+        self.effects.push(Effect::Call(target, request, peer, purpose));
+        true
+    }
+
+    /// The id of this node's history, unless it has none or is leaving it.
+    fn history_id(&self) -> Option<uuid::Uuid> {
+        self.history.founding().filter(|_| !self.history.is_joining()).map(|founding| founding.id)
+    }
+
+    /// The origin of the versions that this node's history decides.
+    fn history_origin(&self) -> Option<NodeId> {
+        Some(self.history.founding()?.origin(self.credentials.map(|credentials| credentials.node.network)))
+    }
+
+    /// How many voters are not known to be dead.
+    fn live_voters(&self) -> usize {
+        self.history.voters().voters.iter().filter(|voter| **voter == self.me() || self.members.is_live(**voter)).count()
+    }
+
+    /// Why it is useless to wait for the answers of `needed` voters.
+    fn obstacle(&self, needed: usize) -> Option<Unavailable> {
+        if self.history_id().is_none() || is_stranded(self.history, self.members) {
+            // The node may found a history for the clients that wait.
+            None
+        } else if self.history.is_superseded() {
+            Some(Unavailable::Superseded)
+        } else if self.history.is_full() {
+            Some(Unavailable::DiskFull)
+        } else {
+            (self.live_voters() < needed).then_some(Unavailable::NoMajority)
+        }
+    }
+}
+
+/// Whether this node may vote, but has no vote in its history and knows no other member, as after a restore.
+pub(crate) fn is_stranded(history: &Replica, members: &Membership) -> bool {
+    let me = members.me();
+    history.founding().is_some() && !history.voters().voters.contains(&me.id) && me.may_vote() && members.others().next().is_none()
+}
+
+/// Whether the nodes of that member's owner may write the blob, in the eyes of other nodes.
+pub(crate) fn may_write(member: &Member, blob: BlobId) -> bool {
+    blob.owner().is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&member.owner()))
+}
+
+impl Writes {
+    /// Begins with the pins that the disk has.
+    pub(crate) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
+        let (origin, queue, barriers) = Default::default();
+        Self { origin, pins: Pins::new(pins, me, now), queue, barriers, full_voters: BTreeSet::new() }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        [self.origin.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline()].into_iter().flatten().min()
+    }
+
+    /// Whether a client waits that needs a history.
+    pub(crate) fn has_clients(&self) -> bool {
+        self.origin.has_clients() || self.barriers.has_readers()
+    }
+
+    /// Does what has become due, except judging and forwarding requests.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
+        self.pins.advance(cx, &mut self.queue)?;
+        self.origin.advance(cx, &mut self.pins, &mut self.queue)?;
+        self.barriers.advance(cx, &mut self.queue);
+        self.queue.expire(cx);
+        Ok(())
+    }
+
+    /// Judges the requests for the next slot, which must be open. `unmerged` are the decided slots whose versions the
+    /// records do not have yet. Returns `None` if there is nothing to propose now.
+    pub(crate) fn judge(&mut self, cx: &mut Context<'_, impl Store>, unmerged: &[&Outcomes]) -> Result<Option<Outcomes>, StoreError> {
+        let voters = cx.history.voters();
+        self.full_voters.retain(|voter| voters.voters.contains(voter));
+        let mut full = self.full_voters.clone();
+        full.extend((!cx.records.has_room_on_disk(0)).then_some(cx.me()));
+        let mut slot = judge::next_slot(cx, &mut self.queue, unmerged, voters.voters.len() > 1 && voters.is_majority(&full))?;
+        if let Some(slot) = slot.as_mut().filter(|_| is_planted(Bug::RefusalUnlogged)) {
+            let list = slot.list.extract_if(.., |outcome| outcome.origin == cx.me() && outcome.verdict.version().is_none()).collect();
+            self.on_decided(0, &Outcomes { period: 0, list }, uuid::Uuid::nil());
+        }
+        Ok(slot)
+    }
+
+    /// A slot of outcomes is decided, and goes to the disk with the next persist.
+    pub(crate) fn on_decided(&mut self, slot: u64, outcomes: &Outcomes, history: uuid::Uuid) {
+        self.queue.on_decided(outcomes);
+        self.pins.on_decided(outcomes, history);
+        self.origin.on_decided(slot, outcomes);
+    }
+
+    /// A call has ended; `answer` is `None` if it failed.
+    pub(crate) fn on_answer(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, purpose: WritePurpose, answer: Option<Answer>) {
+        match purpose {
+            WritePurpose::Pin(clients, asked) => {
+                let states = if let Some(Answer::Pin(answer)) = answer { answer.states } else { vec![] };
+                self.origin.on_pinned(cx, &mut self.queue, (peer, asked), &clients, &states);
+            }
+            WritePurpose::Submit => {
+                self.queue.on_submitted(
+                    peer,
+                    if let Some(Answer::Submitted(answer)) = answer { Some(answer) } else { None },
+                    cx.now.instant,
+                );
+            }
+            WritePurpose::Barrier(round, asked) => {
+                let slot = if let Some(Answer::Barrier(answer)) = answer { answer.slot } else { None };
+                self.barriers.on_answer(round, (peer, asked), slot, cx.now.instant);
+            }
+        }
+    }
+
+    /// This node belongs to another history now. The results of earlier calls will not be reported.
+    pub(crate) fn on_joined(&mut self, now: Instant) {
+        self.queue = Queue::default();
+        self.origin.on_joined(now);
+        self.barriers.begin_again();
+    }
+
+    /// Answers everybody who waits. A client whose write cannot have taken effect gets that error.
+    pub(crate) fn stop(&mut self, error: &WriteError, out: &mut Outbox) {
+        self.queue = Queue::default();
+        self.origin.stop(error, out);
+        self.barriers.stop(out);
+        self.pins.stop(out);
+    }
+}
+
+/// Clients.
+impl Writes {
+    /// Takes a client's write. The second id names the settings that must be live. The inner error is for the client.
+    pub(crate) fn on_write(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        call: ClientCall,
+        ids: (BlobId, Option<BlobId>),
+        write: Write,
+    ) -> Result<Result<(), WriteError>, StoreError> {
+        self.origin.on_write(cx, call, ids, write)
+    }
+
+    pub(crate) fn on_read(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, barrier: Barrier) {
+        self.barriers.on_read(cx, call, barrier);
+    }
+
+    pub(crate) fn has_writers(&self) -> bool {
+        self.origin.has_clients()
+    }
+
+    pub(crate) fn is_listing(&self, now: Instant) -> bool {
+        self.barriers.is_listing(now)
+    }
+
+    pub(crate) fn request_of(&self, call: ClientCall) -> Option<RequestId> {
+        self.origin.request_of(call)
+    }
+
+    pub(crate) fn conclude(&mut self, now: Instant) {
+        self.origin.conclude(now);
+    }
+
+    pub(crate) fn take_unpinned(&mut self) -> impl Iterator<Item = ClientCall> {
+        self.origin.take_unpinned()
+    }
+}
+
+/// Requests on their way to the coordinator.
+impl Writes {
+    pub(crate) fn on_submission(&mut self, cx: &Context<'_, impl Store>, from: NodeId, submission: Submission) -> Submitted {
+        self.queue.on_submission(cx, from, submission)
+    }
+
+    pub(crate) fn has_work(&self, decided: u64) -> bool {
+        self.queue.has_work(decided)
+    }
+
+    pub(crate) fn forward(&mut self, cx: &mut Context<'_, impl Store>) {
+        self.queue.send(cx);
+    }
+
+    /// A voter has voted, and said whether its disk is at its reserve.
+    pub(crate) fn on_vote(&mut self, voter: NodeId, is_full: bool) {
+        _ = if is_full { self.full_voters.insert(voter) } else { self.full_voters.remove(&voter) };
+    }
+}
+
+/// Pins.
+impl Writes {
+    pub(crate) fn on_pin_request(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        from: NodeId,
+        call: PeerCall,
+        asked: PinRequest,
+    ) -> Result<(), StoreError> {
+        self.pins.on_request(cx, from, call, asked)
+    }
+
+    pub(crate) fn is_fetching(&self, transfer: TransferId) -> bool {
+        self.pins.is_running(transfer)
+    }
+
+    pub(crate) fn on_fetched(&mut self, transfer: TransferId, results: &[(ContentHash, Result<(), FetchError>)]) -> bool {
+        self.pins.on_fetched(transfer, results)
+    }
+
+    pub(crate) fn has_pin_changes(&self) -> bool {
+        self.pins.has_changes()
+    }
+
+    pub(crate) fn flush_pins(&mut self, persist: PersistId) -> Vec<PinChange> {
+        self.pins.flush(persist)
+    }
+
+    pub(crate) fn on_persisted(&mut self, persist: PersistId) {
+        self.pins.on_persisted(persist);
+    }
+
+    pub(crate) fn pin_count(&self) -> usize {
+        self.pins.count()
+    }
+
+    pub(crate) fn pinned(&self) -> BTreeSet<ContentHash> {
+        self.pins.hashes()
+    }
+}

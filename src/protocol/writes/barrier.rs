@@ -1,0 +1,265 @@
+//! The read barrier: a quorum read that makes local reads linearizable.
+//!
+//! The node asks half of the voters, rounded up, for the greatest slot that each has accepted or decided. Every
+//! acknowledged write was accepted by a majority, which includes one of them. So the reader may go on when this node
+//! has applied the greatest of these slots (Charapko, Ailijiang, Demirbas, "Linearizable Quorum Reads in Paxos",
+//! HotStorage 2019). That takes one round trip, and needs neither a coordinator nor a lease.
+//!
+//! 1. Readers share a round of questions only if they came before it began.
+//! 2. A round counts only if the voters are still the same when it ends. Otherwise later writes were decided by others.
+//! 3. If the slot was accepted but stays undecided, the node asks the coordinator to close it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem::take;
+use std::time::Duration;
+
+use super::queue::Queue;
+use super::round_trips::RoundTrips;
+use super::{Context, Effect, WritePurpose};
+use crate::io::{Barrier, Outbox, Output, Reply, Unavailable};
+use crate::model::calls::ClientCall;
+use crate::model::ids::NodeId;
+use crate::model::time::Instant;
+use crate::planted::{Bug, is_planted};
+use crate::store::Store;
+use crate::wire::{LastVoteRequest, Request};
+
+/// How long a reader waits at most. A new coordinator needs up to two seconds, a start up to three.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Most readers that wait.
+const MAX_READERS: usize = 16_384;
+/// The other voters are asked too if the nearest ones take twice as long as usual, and this much more.
+const LATE: Duration = Duration::from_millis(20);
+/// How often a round repeats its questions, or its request for the slot.
+const REPEAT: Duration = Duration::from_millis(250);
+/// How long a round waits for its slot before it fetches it.
+const SLOT_TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+struct Reader {
+    call: ClientCall,
+    until: Instant,
+}
+
+#[derive(Debug)]
+struct Round {
+    number: u64,
+    /// In the order in which they came.
+    readers: VecDeque<Reader>,
+    /// The epoch whose voters are asked.
+    epoch: u64,
+    early_versions: u64,
+    /// The greatest slot so far, and the voter that named it.
+    slot: (u64, Option<NodeId>),
+    answered: BTreeSet<NodeId>,
+    /// How often it has asked.
+    tries: u32,
+    /// When to ask further voters or, once enough have answered, for the slot.
+    ask_at: Instant,
+}
+
+/// The readers that need answers from the same number of voters.
+#[derive(Debug, Default)]
+struct Lane {
+    waiting: VecDeque<Reader>,
+    asking: Option<Round>,
+    /// Rounds that wait for their slot, the oldest first.
+    applying: VecDeque<Round>,
+}
+
+/// The readers that wait at a barrier.
+#[derive(Debug, Default)]
+pub(super) struct Barriers {
+    /// For half of the voters, and for a majority.
+    lanes: [Lane; 2],
+    readers: usize,
+    rounds: u64,
+    round_trips: RoundTrips,
+    /// Until then a list may be under way.
+    lists_until: Instant,
+}
+
+/// How many voters a lane needs.
+fn needed(lane: usize, cx: &Context<'_, impl Store>) -> usize {
+    let voters = cx.history.voters().voters.len();
+    if lane == 0 { voters.div_ceil(2) } else { voters / 2 + 1 }
+}
+
+fn reply(call: ClientCall, result: Result<u64, Unavailable>) -> Output {
+    Output::Reply(call, Reply::Barrier(result))
+}
+
+impl Barriers {
+    pub(super) fn has_readers(&self) -> bool {
+        self.readers > 0
+    }
+
+    /// Whether a list may be under way. Ordered versions should then come from the log alone, in its order.
+    pub(super) fn is_listing(&self, now: Instant) -> bool {
+        now < self.lists_until
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let of_lane = |lane: &Lane| {
+            let rounds = lane.asking.iter().chain(lane.applying.front());
+            let of_rounds = rounds.flat_map(|round| [Some(round.ask_at), round.readers.front().map(|reader| reader.until)]);
+            of_rounds.chain([lane.waiting.front().map(|reader| reader.until)]).flatten().min()
+        };
+        self.lanes.iter().filter_map(of_lane).min()
+    }
+
+    pub(super) fn on_read(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, barrier: Barrier) {
+        let lane = usize::from(barrier == Barrier::Quorum);
+        if let Some(why) = cx.obstacle(needed(lane, cx)).or((self.readers >= MAX_READERS).then_some(Unavailable::Busy)) {
+            cx.counters.barriers_failed += 1;
+            return cx.output(reply(call, Err(why)));
+        }
+        if is_planted(Bug::NoBarrier) {
+            return cx.output(reply(call, Ok(cx.counters.early_versions)));
+        }
+        let reader = Reader { call, until: cx.now.instant + TIMEOUT };
+        if barrier == Barrier::List {
+            self.lists_until = reader.until;
+        }
+        self.readers += 1;
+        let Lane { waiting, asking, .. } = &mut self.lanes[lane];
+        asking.as_mut().filter(|_| is_planted(Bug::BarrierJoined)).map_or(waiting, |round| &mut round.readers).push_back(reader);
+    }
+
+    pub(super) fn on_answer(&mut self, number: u64, (voter, asked): (NodeId, Instant), slot: Option<u64>, now: Instant) {
+        self.round_trips.note(voter, asked, slot.is_some(), now);
+        let Some(round) = self.lanes.iter_mut().filter_map(|lane| lane.asking.as_mut()).find(|round| round.number == number) else {
+            return;
+        };
+        match slot {
+            Some(slot) => round.count(voter, slot),
+            None if round.tries == 1 => round.ask_at = now,
+            None => {}
+        }
+    }
+
+    pub(super) fn advance(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
+        if self.readers == 0 {
+            return;
+        }
+        let before = cx.effects.len();
+        for (index, lane) in self.lanes.iter_mut().enumerate() {
+            lane.finish(cx, queue);
+            lane.time_out(cx, needed(index, cx));
+            while lane.ask(cx, needed(index, cx), &mut self.rounds, &self.round_trips) {
+                lane.finish(cx, queue);
+            }
+        }
+        self.readers -= cx.effects[before..].iter().filter(|effect| matches!(effect, Effect::Output(_))).count();
+    }
+
+    /// The answers so far are void.
+    pub(super) fn begin_again(&mut self) {
+        self.lanes.iter_mut().for_each(Lane::begin_again);
+    }
+
+    pub(super) fn stop(&mut self, out: &mut Outbox) {
+        self.begin_again();
+        let readers = self.lanes.iter_mut().flat_map(|lane| take(&mut lane.waiting));
+        out.extend(readers.map(|reader| reply(reader.call, Err(Unavailable::Stopping))));
+        self.readers = 0;
+    }
+}
+
+impl Lane {
+    fn begin_again(&mut self) {
+        let earlier = self.applying.drain(..).chain(self.asking.take()).flat_map(|round| round.readers);
+        self.waiting = earlier.chain(take(&mut self.waiting)).collect();
+    }
+
+    /// Lets the readers pass whose slot is applied.
+    fn finish(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
+        let epoch = cx.history.voters().number;
+        if self.applying.front().or(self.asking.as_ref()).is_some_and(|round| round.epoch != epoch) && !is_planted(Bug::BarrierOldEpoch) {
+            return self.begin_again();
+        }
+        let is_current = cx.history.is_complete() && !cx.history.is_superseded();
+        while let Some(round) = self.applying.pop_front_if(|round| is_current && round.slot.0 <= cx.history.applied()) {
+            round.readers.into_iter().for_each(|reader| cx.output(reply(reader.call, Ok(round.early_versions))));
+        }
+        let Some(round) = self.applying.front_mut().filter(|round| round.ask_at <= cx.now.instant) else { return };
+        round.ask_at = cx.now.instant + REPEAT;
+        if round.slot.0 > cx.history.decided() {
+            cx.effects.extend(round.slot.1.filter(|voter| *voter != cx.me()).map(Effect::FetchSlots));
+            queue.want_slot(cx, round.slot.0, true);
+        }
+    }
+
+    /// Refuses the readers that have waited too long, or would wait in vain.
+    fn time_out(&mut self, cx: &mut Context<'_, impl Store>, needed: usize) {
+        let obstacle = cx.obstacle(needed);
+        let refuse = |cx: &mut Context<'_, _>, readers: &mut VecDeque<Reader>, why| {
+            while let Some(reader) = readers.pop_front_if(|reader| obstacle.is_some() || reader.until <= cx.now.instant) {
+                cx.counters.barriers_failed += 1;
+                cx.output(reply(reader.call, Err(obstacle.unwrap_or(why))));
+            }
+            readers.is_empty()
+        };
+        let why = if cx.history.is_complete() { Unavailable::NoMajority } else { Unavailable::CatchingUp };
+        while self.applying.pop_front_if(|round| refuse(cx, &mut round.readers, why)).is_some() {}
+        self.asking.take_if(|round| refuse(cx, &mut round.readers, Unavailable::NoMajority));
+        refuse(cx, &mut self.waiting, if cx.history_id().is_some() { Unavailable::NoMajority } else { Unavailable::NoHistory });
+    }
+
+    /// Begins a round if none is asking, and asks the voters that are due. Returns true when it has all its answers.
+    fn ask(&mut self, cx: &mut Context<'_, impl Store>, needed: usize, rounds: &mut u64, round_trips: &RoundTrips) -> bool {
+        let Some(history) = cx.history_id() else {
+            self.begin_again();
+            return false;
+        };
+        if self.asking.is_none() && !self.waiting.is_empty() {
+            *rounds += 1;
+            cx.counters.barriers += 1;
+            self.asking = Some(Round::new(*rounds, take(&mut self.waiting), cx));
+        }
+        let Some(round) = &mut self.asking else { return false };
+        let counts_itself = cx.history.voters().voters.contains(&cx.me()) || is_planted(Bug::LearnerCountsItself);
+        if let Some(slot) = cx.history.last_vote().filter(|_| counts_itself && !round.answered.contains(&cx.me())) {
+            round.count(cx.me(), slot);
+        }
+        if round.answered.len() >= needed {
+            round.ask_at = cx.now.instant + SLOT_TIMEOUT;
+            self.applying.extend(self.asking.take());
+            return true;
+        }
+        if round.ask_at <= cx.now.instant {
+            round.ask(cx, history, needed, round_trips);
+        }
+        false
+    }
+}
+
+impl Round {
+    fn new(number: u64, readers: VecDeque<Reader>, cx: &Context<'_, impl Store>) -> Self {
+        // This node's own slots include those of all earlier epochs.
+        let (epoch, slot, early_versions) = (cx.history.voters().number, (cx.history.decided(), None), cx.counters.early_versions);
+        Self { number, readers, epoch, early_versions, slot, answered: BTreeSet::new(), tries: 0, ask_at: cx.now.instant }
+    }
+
+    fn count(&mut self, voter: NodeId, slot: u64) {
+        self.answered.insert(voter);
+        self.slot = self.slot.max((slot, Some(voter)));
+    }
+
+    /// Asks the nearest voters the first time, and then all that have not answered.
+    fn ask(&mut self, cx: &mut Context<'_, impl Store>, history: uuid::Uuid, needed: usize, round_trips: &RoundTrips) {
+        let mut voters = cx.history.voters().others(cx.me());
+        voters.retain(|voter| !self.answered.contains(voter) && cx.members.speaks_for_history(*voter));
+        let mut timeout = REPEAT;
+        if self.tries == 0 {
+            voters
+                .sort_by_key(|id| (!cx.members.is_probed(*id), round_trips.has_failed(*id), !cx.members.trusts(*id), round_trips.of(*id)));
+            voters.truncate(needed - self.answered.len());
+            timeout = voters.iter().map(|voter| round_trips.of(*voter) * 2 + LATE).max().unwrap_or(LATE).min(REPEAT);
+        }
+        for voter in voters {
+            cx.call(voter, Request::Barrier(LastVoteRequest { history }), WritePurpose::Barrier(self.number, cx.now.instant));
+        }
+        (self.tries, self.ask_at) = (self.tries + 1, cx.now.instant + timeout);
+    }
+}

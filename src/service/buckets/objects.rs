@@ -1,0 +1,129 @@
+//! Writes and deletes the objects in a bucket.
+//!
+//! 1. In a strong bucket the core orders the write, after its bytes have reached a second node. A write passes no
+//!    barrier, unless this node does not know the bucket.
+//! 2. In an eventual bucket this node writes alone. An upload is then acknowledged when it is durable on a second node,
+//!    provided that another live node can store it.
+
+use futures_util::future::join;
+use gossip_cdn_protocol::io::{Write, Written};
+use gossip_cdn_protocol::model::condition::{Change, Precondition};
+use gossip_cdn_protocol::{BlobId, Stamp, Version};
+use gossip_cdn_store::Generation;
+
+use super::Buckets;
+use crate::Error;
+use crate::auth::{Principal, Resource};
+use crate::blobs::{Arrived, WriteOptions};
+use crate::multipart::upload_of;
+
+/// How often a write is tried while others keep removing its bucket.
+const WRITE_TRIES: usize = 3;
+
+/// The bucket that a write needs.
+#[derive(Debug, Clone)]
+pub enum RequiredBucket {
+    /// One that exists.
+    Existing,
+    /// Any. A missing one is created, at the cost of this principal.
+    CreatedBy(Principal),
+    /// The one in which a multipart upload began, and not a later one of the same name.
+    Incarnation(Stamp),
+}
+
+impl Buckets {
+    /// Publishes a payload under the key that it names, even if the client disconnects.
+    pub async fn put(&self, arrived: Arrived, options: WriteOptions, required: RequiredBucket) -> Result<Written, Error> {
+        let object = arrived.object.as_deref().ok_or_else(|| Error::internal("an upload into a bucket names no key"))?;
+        let (blob, bucket, author) = (self.id(&object.bucket, &object.key), object.bucket.clone(), arrived.author.clone());
+        let (buckets, blobs) = (self.clone(), self.blobs.clone());
+        let publishing = async move {
+            buckets.require(&bucket, &required).await?;
+            let mut cleared = blobs.clear(Some(blob), arrived, &options).await?;
+            if let RequiredBucket::Incarnation(incarnation) = required {
+                cleared.write.condition.0.push(Precondition::Incarnation(incarnation));
+            }
+            blobs.charge(&author, std::slice::from_ref(&cleared)).await?;
+            let written = buckets.write(&author, &bucket, &required, &cleared.write, Some(cleared.generation)).await?;
+            blobs.on_published(&written).await;
+            if let Some(upload) = written.payload.as_ref().and_then(upload_of) {
+                buckets.store.multipart(upload).mark_completed();
+            }
+            drop(cleared);
+            buckets.acknowledge(&bucket, written, &options).await
+        };
+        self.blobs.tasks.spawn(publishing).await.map_err(|_| Error::Stopped)?
+    }
+
+    /// Deletes the object with that GUID.
+    pub async fn delete(&self, author: &Principal, bucket: &str, blob: BlobId, options: &WriteOptions) -> Result<Written, Error> {
+        let write = Write { bucket: Some(bucket.to_owned()), ..options.write(Some(blob), Change::Delete) };
+        let result = self.write(author, bucket, &RequiredBucket::Existing, &write, None).await;
+        if matches!(result, Ok(_) | Err(Error::Deleted(_))) {
+            self.make_visible(bucket, blob, options).await;
+        }
+        result
+    }
+
+    /// Waits for the winner of a key as an upload does, for a repeated request whose earlier attempt wrote it. Returns
+    /// on how many nodes it is known to be durable.
+    pub(crate) async fn confirm(&self, bucket: &str, key: &str) -> Result<usize, Error> {
+        let (blob, options) = (self.id(bucket, key), WriteOptions { awaits_visibility: true, ..WriteOptions::default() });
+        let winner = self.store.blob(blob)?.and_then(|record| record.winner().map(Version::id)).ok_or(Error::UnknownBlob)?;
+        join(self.make_visible(bucket, blob, &options), self.blobs.replicate(blob, winner)).await.1.ok_or(Error::NoSecondCopy)
+    }
+
+    /// Creates the bucket if it is unknown and the write may do that, or checks its incarnation.
+    async fn require(&self, name: &str, required: &RequiredBucket) -> Result<(), Error> {
+        match required {
+            RequiredBucket::Existing => Ok(()),
+            RequiredBucket::CreatedBy(creator) => self.make_if_unknown(creator, name).await,
+            RequiredBucket::Incarnation(wanted) => {
+                let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
+                if bucket.incarnation == *wanted { Ok(()) } else { Err(Error::UnknownUpload) }
+            }
+        }
+    }
+
+    /// Submits a write. If the bucket turns out to have no settings, but exists or may be created, writes them first.
+    async fn write(
+        &self,
+        author: &Principal,
+        bucket: &str,
+        required: &RequiredBucket,
+        write: &Write,
+        generation: Option<Generation>,
+    ) -> Result<Written, Error> {
+        for attempt in 0..WRITE_TRIES {
+            // The log would repeat its rejection for the same name. Every node derives the same new names.
+            let name = write.name.as_ref().map(|name| format!("{attempt} {name}"));
+            match self.blobs.write(author, Write { name, ..write.clone() }, generation).await {
+                Err(Error::UnknownBucket) => Box::pin(self.restore_settings(bucket, required)).await?,
+                result => return result,
+            }
+        }
+        Err(Error::Busy(1, "Other requests keep removing this bucket. Try again.".to_owned()))
+    }
+
+    async fn restore_settings(&self, name: &str, required: &RequiredBucket) -> Result<(), Error> {
+        self.blobs.barriers.pass().await?;
+        self.require(name, required).await?;
+        self.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        self.write_first_settings(name, |_| ()).await.map(drop)
+    }
+
+    /// Waits for the second copy of an upload that has none yet, unless the client has chosen its own wait.
+    async fn acknowledge(&self, bucket: &str, written: Written, options: &WriteOptions) -> Result<Written, Error> {
+        let is_settled = written.copies > 1 || options.copies.wanted > 1;
+        let copies = async { if is_settled { Some(written.copies) } else { self.blobs.replicate(written.blob, written.version).await } };
+        let ((), copies) = join(self.make_visible(bucket, written.blob, options), copies).await;
+        Ok(Written { copies: copies.ok_or(Error::Unreplicated)?, ..written })
+    }
+
+    /// Waits for the live members if the client asks for that. Reads in a strong bucket see the write anyway.
+    async fn make_visible(&self, bucket: &str, blob: BlobId, options: &WriteOptions) {
+        if options.awaits_visibility && self.blobs.barriers.is_strong(Resource::Bucket(bucket)) != Ok(true) {
+            self.blobs.make_visible(blob).await;
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Tests what works after a majority of the voters is lost, and that `recover` makes strong buckets work again.
+
+use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
+
+use crate::access::closed::{join, run as printed};
+use crate::commands::cli::{at, run};
+
+fn history(node: &Node) -> String {
+    node.status()["epoch"]["history"].as_str().unwrap_or_default().to_owned()
+}
+
+fn await_voters(nodes: &[Node], count: usize) {
+    let is_settled = |node: &Node| node.voters().len() == count && node.get("/readyz?strong").status == 200;
+    eventually("the voters are known", || nodes.iter().all(is_settled));
+}
+
+/// Writes an object, and repeats that while the node is unavailable, or waits for a copy from nodes that it has not
+/// declared dead yet.
+fn write(node: &Node, path: &str, bytes: &[u8]) {
+    eventually("the write is acknowledged", || {
+        let answer = node.write(path, bytes);
+        let must_repeat = answer.status == 503 || answer.text().contains("problem:unreplicated");
+        assert!(must_repeat || matches!(answer.status, 200 | 201), "{path}: {}", answer.text());
+        !must_repeat
+    });
+}
+
+/// Waits until a node has an object's bytes on its own disk.
+fn await_copy(node: &Node, path: &str) {
+    let holders = format!("/blobs/{}/holders", node.guid_of(path));
+    eventually("the node has a copy", || node.read(&holders).json()["holders"].to_string().contains(node.id()));
+}
+
+#[test]
+fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_brings_them_back() {
+    let founder = Node::locked();
+    let (second, third) = (founder.add_member(&[]), founder.add_member(&[]));
+    let mut nodes = vec![second, founder, third];
+    await_voters(&nodes, 3);
+    let objects = Vec::from_iter((0..6).map(|n| (format!("/app/{n}"), noise([10, 3000, 300_000][n / 2], 2 * n as u64 + 1))));
+    for (n, (path, bytes)) in objects.iter().enumerate() {
+        write(&nodes[n % 3], path, bytes);
+        await_copy(&nodes[0], path);
+    }
+    write(&nodes[1], "/site/index.html", b"home");
+    printed(&nodes[1], &["bucket", "public", "site"]);
+    await_copy(&nodes[0], "/site/index.html");
+    write(&nodes[2], "/app/deleted", b"deleted");
+    assert_eq!(nodes[0].as_admin("DELETE", "/app/deleted").status, 204);
+    write(&nodes[0], "/app/last", b"last");
+    let gone = Vec::from_iter(nodes.drain(1..).map(|node| node.id().to_owned()));
+    let node = &nodes[0];
+
+    assert_eq!(node.get("/site/").text(), "home");
+    assert_eq!(node.read(&node.upload("loose.txt", b"loose")).text(), "loose");
+    node.read("/app/0").problem(503);
+    node.read("/-/buckets/app").problem(503);
+    eventually("doctor advises a recovery", || run(at(node), &["doctor"]).text().contains("run `gossip-cdn recover`"));
+    node.write("/app/refused", b"refused").problem(503);
+    assert_eq!(node.read("/app/last?stale").text(), "last");
+    assert_eq!(run(at(node), &["bucket", "ls", "app", "--stale"]).expect(0).lines().len(), 7);
+    assert_eq!(run(at(node), &["get", &node.url("/app/last"), "--stale"]).expect(0).text(), "last");
+
+    let old = history(node);
+    let plan = run(at(node), &["recover"]).expect(2).said;
+    assert!(gone.iter().all(|id| plan.contains(id)) && plan.contains("may be lost") && plan.contains("--yes"), "{plan}");
+    assert_eq!(history(node), old);
+    assert_eq!(run(at(node), &["recover", "--yes"]).expect(0).text(), "", "nothing is lost");
+
+    assert_eq!(node.voters(), [node.id()]);
+    for (path, bytes) in &objects {
+        assert!(node.read(path).body == *bytes, "{path}");
+    }
+    assert_eq!(node.read("/app/last").text(), "last");
+    assert_eq!(node.read("/-/buckets/app").json()["objects"].as_array().unwrap().len(), 7, "neither the deleted nor the refused key");
+    assert_eq!(node.write("/app/0", b"new").status, 200);
+    assert_eq!([node.read("/app/0").text(), node.get("/site/").text()], ["new", "home"]);
+    node.get("/app/0").problem(401);
+}
+
+#[test]
+fn old_voters_that_return_follow_the_recovery_even_if_they_are_a_majority() {
+    let mut network = Network::voting(3);
+    write(&network.nodes[0], "/app/key", b"before");
+    network.nodes[0].server.kill();
+    // Writes of the old history that the survivor does not hear of.
+    write(&network.nodes[1], "/app/key", b"unseen");
+    write(&network.nodes[1], "/app/other", b"unseen");
+    network.nodes[1..].iter_mut().for_each(|node| node.server.kill());
+    network.nodes[0].restart();
+    run(at(&network.nodes[0]), &["recover", "--yes"]).expect(0);
+    let recovered = history(&network.nodes[0]);
+    assert_eq!(network.nodes[0].get("/app/key").text(), "before");
+    write(&network.nodes[0], "/app/key", b"after");
+
+    network.nodes[1..].iter_mut().for_each(Node::restart);
+    eventually("all follow", || network.nodes.iter().all(|node| history(node) == recovered));
+    await_voters(&network.nodes, 3);
+    for node in &network.nodes {
+        assert_eq!(node.get("/app/key").text(), "after");
+        eventually("the write that nothing has replaced appears", || node.get("/app/other").body == b"unseen");
+    }
+    write(&network.nodes[2], "/app/key", b"together");
+    assert_eq!(network.nodes[1].get("/app/key").text(), "together");
+}
+
+#[test]
+fn a_recovery_takes_the_writes_of_all_survivors_and_makes_them_the_voters() {
+    let mut network = Network::voting(5);
+    network.nodes[0].server.kill();
+    write(&network.nodes[1], "/app/key", b"missed by one");
+    network.nodes.truncate(2);
+    network.nodes[0].restart();
+    eventually("the survivors have met", || network.nodes.iter().all(|node| alive(node) == 2));
+    run(at(&network.nodes[0]), &["recover", "--yes"]).expect(0);
+    await_voters(&network.nodes, 2);
+    for node in &network.nodes {
+        assert_eq!(node.get("/app/key").text(), "missed by one");
+    }
+    assert!(run(at(&network.nodes[1]), &["doctor"]).expect(0).text().contains("add a third node"));
+}
+
+#[test]
+fn a_recovery_is_refused_while_a_majority_answers() {
+    let mut network = Network::voting(3);
+    network.nodes.pop();
+    await_voters(&network.nodes, 3);
+    let (node, before) = (&network.nodes[1], history(&network.nodes[1]));
+    assert!(run(at(node), &["recover", "--yes"]).expect(4).said.contains("nothing to recover from"));
+    assert_eq!(history(node), before);
+}
+
+#[test]
+fn a_guest_cannot_recover() {
+    let mut founder = Node::locked();
+    let guest = join(&printed(&founder, &["invite", "--owner", "ada"]));
+    eventually("the guest has joined", || history(&guest) == history(&founder));
+    founder.server.kill();
+    assert!(guest.as_admin("POST", "/-/recover?confirm=true").problem(403).contains("founder"));
+}
+
+#[test]
+fn a_lone_node_that_is_restored_goes_on_without_a_command() {
+    let mut node = Node::locked();
+    write(&node, "/app/key", b"before");
+    let old = history(&node);
+    assert!(node.server.terminate().success());
+    node.restart_with(&["--closed", "--restored"]);
+    eventually("it reads", || node.read("/app/key").body == b"before");
+    assert_eq!(node.write("/app/key", b"after").status, 200);
+    assert_eq!(node.read("/app/key").text(), "after");
+    assert_ne!(history(&node), old);
+}
+
+#[test]
+fn a_node_that_does_not_vote_serves_buckets_and_no_majority_needs_it() {
+    let mut network = Network::voting(1);
+    network.add(&["--no-vote"]);
+    write(&network.nodes[1], "/app/key", b"from a learner");
+    network.add(&[]);
+    network.add(&[]);
+    await_voters(&network.nodes, 3);
+    assert_eq!(network.nodes[1].status()["epoch"]["role"], "learner");
+    assert_eq!(network.nodes[3].get("/app/key").text(), "from a learner");
+    // Two of four voters would be no majority.
+    network.nodes.drain(1..3);
+    write(&network.nodes[1], "/app/key", b"without it");
+    assert_eq!(network.nodes[0].get("/app/key").text(), "without it");
+}
+
+#[test]
+fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
+    // The second node has no space, so all content is on the first.
+    let mut network = Network::placed(1, &[64 << 20, 0]);
+    await_voters(&network.nodes, 2);
+    write(&network.nodes[0], "/app/dir/large", &noise(200_000, 1));
+    let loose = network.nodes[0].upload("loose.bin", &noise(200_000, 3));
+    network.converge();
+    assert_eq!(run(at(&network.nodes[1]), &["ls", "--lost"]).expect(0).text(), "", "another node has what this one lacks");
+    assert!(run(at(&network.nodes[1]), &["doctor"]).text().contains("every blob and object has a copy"));
+    let gone = network.nodes.remove(0).id().to_owned();
+    let node = &network.nodes[0];
+
+    let recovered = run(at(node), &["recover", "--yes"]).expect(0);
+    let listed = run(at(node), &["ls", "--lost"]).expect(0);
+    for ended in [&recovered, &listed] {
+        let mut names = Vec::from_iter(ended.lines().into_iter().filter_map(|line| line.rsplit(' ').next()));
+        names.sort_unstable();
+        assert_eq!(names, ["app/dir/large", "loose.bin"]);
+        assert!(ended.said.contains(&gone), "the absent node may still have them: {}", ended.said);
+    }
+    assert!(run(at(node), &["doctor"]).expect(1).text().contains("gossip-cdn ls --lost"));
+    node.get("/app/dir/large").problem(503);
+    eventually("the node is forgotten", || node.delete(&format!("/members/{gone}")).status == 204);
+    assert!(run(at(node), &["ls", "--lost"]).expect(0).said.contains("no other node is left"));
+
+    assert_eq!([node.delete("/app/dir/large").status, node.delete(&loose).status], [204; 2]);
+    assert_eq!(run(at(node), &["ls", "--lost"]).expect(0).text(), "");
+}

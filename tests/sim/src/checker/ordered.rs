@@ -1,0 +1,330 @@
+//! Checks ordered writes against a sequential model: one register for each blob, written in the order of the slots.
+//!
+//! The checker learns a slot when a majority has it on disk, which is before any node knows ([`crate::quorum`]).
+//!
+//! 1. Every outcome belongs to a client's request, and its version has that client's content.
+//! 2. Its verdict is the one that the model gives, and its version covers the previous one of the same history.
+//! 3. No version covers a version of a later timeline.
+//! 4. An attempt is judged at most once. A request is judged again only after two periods.
+//! 5. An answer is an outcome of the request. After a 503, the attempt never takes effect.
+//! 6. A version is in no record before its slot is decided, unless a recovery has merged it from a slot that its
+//!    node has not applied.
+//! 7. **No key vanishes**: every payload that is stored under an object's GUID carries that object's key.
+//!
+//! The model does not know a blob's value while a plain write or another history may have won there. It then checks
+//! only that a condition was true of the versions that the write has covered.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gossip_cdn_protocol::history::outcome::{Outcome, Outcomes, RequestId, Verdict};
+use gossip_cdn_protocol::io::{WriteError, Written};
+use gossip_cdn_protocol::model::condition::{Condition, Precondition, Rejection, Tag};
+use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Record, Version, VersionId};
+
+use super::{Checker, Made, is_wild};
+use crate::client::Bucket;
+
+/// What a client has asked the log for.
+#[derive(Debug, Clone)]
+pub(crate) struct Request {
+    pub(crate) host: usize,
+    pub(crate) content: Content,
+    pub(crate) condition: Condition,
+    /// When the first attempt began, in the world's microseconds.
+    pub(crate) began: u64,
+    /// The fewest disks that any of its attempts has promised for the bytes.
+    pub(crate) disks: usize,
+}
+
+/// A request, and what has become of its attempts.
+#[derive(Debug)]
+struct Attempts {
+    request: Request,
+    made: usize,
+    /// How many of them were told that they changed nothing.
+    unavailable: usize,
+    /// The verdicts, without those that repeat the one before.
+    verdicts: Vec<Verdict>,
+    /// The history and the period of the last outcome.
+    last: Option<(NodeId, u64)>,
+}
+
+/// What one history has decided.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    /// The versions of each blob, with their slots.
+    pub(super) versions: BTreeMap<BlobId, Vec<(u64, Version)>>,
+    /// The records that its founder had.
+    pub(super) base: BTreeMap<BlobId, Record>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Orders {
+    requests: BTreeMap<RequestId, Attempts>,
+    /// The log of each history, by the origin of its versions.
+    pub(super) logs: BTreeMap<NodeId, Log>,
+    /// The versions that a disk was asked to accept, each with its slot.
+    proposed: BTreeMap<BlobId, BTreeMap<Version, u64>>,
+}
+
+impl Log {
+    fn last(&self, blob: BlobId) -> Option<&Version> {
+        self.versions.get(&blob)?.last().map(|(_, version)| version)
+    }
+
+    fn value(&self, blob: BlobId) -> Option<ContentHash> {
+        Some(self.last(blob)?.content.payload()?.hash)
+    }
+}
+
+impl Attempts {
+    /// Whether no more attempts have made a version than may have.
+    fn is_accounted_for(&self) -> bool {
+        self.verdicts.iter().filter_map(Verdict::version).count() <= self.made - self.unavailable
+    }
+}
+
+/// Whether the preconditions that simulated clients use hold for a blob with that payload.
+pub(crate) fn holds(condition: &Condition, value: Option<ContentHash>) -> bool {
+    condition.0.iter().all(|precondition| {
+        let Precondition::HasTag(tags) = precondition else { return *precondition != Precondition::Absent || value.is_none() };
+        value.is_some_and(|hash| tags.contains(&Tag::Content(hash.tag())))
+    })
+}
+
+impl Checker {
+    /// A node has made a request of a client's write.
+    pub(crate) fn on_attempt(&mut self, id: RequestId, request: Request) {
+        let disks = request.disks;
+        let attempts =
+            self.orders.requests.entry(id).or_insert(Attempts { request, made: 0, unavailable: 0, verdicts: vec![], last: None });
+        attempts.made += 1;
+        attempts.request.disks = attempts.request.disks.min(disks);
+    }
+
+    pub(crate) fn request(&self, id: RequestId) -> Option<&Request> {
+        self.orders.requests.get(&id).map(|attempts| &attempts.request)
+    }
+
+    /// The payload of a blob, `age` versions before the last one that the history has decided.
+    pub(crate) fn value(&self, history: NodeId, blob: BlobId, age: usize) -> Option<ContentHash> {
+        let (_, version) = self.orders.logs.get(&history)?.versions.get(&blob)?.iter().rev().nth(age)?;
+        Some(version.content.payload()?.hash)
+    }
+
+    /// A history is founded, over these records.
+    pub(crate) fn on_founded(&mut self, history: NodeId, base: impl FnOnce() -> BTreeMap<BlobId, Record>) {
+        self.orders.logs.entry(history).or_insert_with(|| Log { base: base(), ..Log::default() });
+    }
+
+    /// A node asks its disk to accept outcomes.
+    pub(crate) fn on_proposed(&mut self, slot: u64, outcomes: &Outcomes) {
+        for (outcome, version) in outcomes.versions() {
+            let proposed = self.orders.proposed.entry(outcome.request.blob).or_default();
+            if proposed.get(version) != Some(&slot) {
+                proposed.insert(version.clone(), slot);
+            }
+        }
+    }
+
+    /// An only voter asks its disk to decide outcomes. A crash may still lose them.
+    pub(crate) fn on_decided_alone(&mut self, host: usize, outcomes: &Outcomes) {
+        outcomes.versions().for_each(|(outcome, version)| self.add_ordered(host, outcome.request.blob, version));
+    }
+
+    /// A recovery has merged a version whose slot is not decided. Another version of its history may have its stamp.
+    pub(super) fn on_salvaged(&mut self, host: usize, blob: BlobId, version: &Version, applied: Option<(NodeId, u64)>) {
+        let slot = self.orders.proposed.get(&blob).and_then(|proposed| proposed.get(version));
+        if slot.is_some_and(|slot| applied.is_none_or(|(history, applied)| history != version.origin || applied < *slot)) {
+            self.on_doubt(version.origin, 0);
+            self.add_ordered(host, blob, version);
+        }
+    }
+
+    /// The coordinator's record cannot be seen from outside, so the clock of an ordered version tells what it covers.
+    fn add_ordered(&mut self, host: usize, blob: BlobId, version: &Version) {
+        if is_wild(blob) || self.is_known(blob, version) {
+            return;
+        }
+        let covers: BTreeSet<VersionId> =
+            self.covered_by(blob, version).map(|made| made.version.id()).filter(|id| *id != version.id()).collect();
+        if self.twin_of(blob, version) == Some(false) {
+            return self.add_twin(blob, version.clone(), covers);
+        }
+        self.add_made(blob, Made { version: version.clone(), covers, host, at: self.now, durable: false, acknowledged: false });
+    }
+
+    fn versions_of(&self, blob: BlobId) -> impl Iterator<Item = &Made> {
+        self.made.get(&blob).into_iter().flat_map(BTreeMap::values)
+    }
+
+    fn covered_by(&self, blob: BlobId, version: &Version) -> impl Iterator<Item = &Made> {
+        self.versions_of(blob).filter(|made| version.dominates(&made.version))
+    }
+
+    /// Whether a majority has accepted that version, or a recovery has merged it.
+    pub(super) fn is_decided(&self, blob: BlobId, version: &Version) -> bool {
+        let versions = self.orders.logs.get(&version.origin).and_then(|log| log.versions.get(&blob));
+        versions.is_some_and(|versions| versions.iter().rev().any(|(_, decided)| decided == version))
+            || version.origin.is_history() && self.is_doubted(version.origin)
+    }
+
+    /// Whether a later write has replaced that version.
+    pub(crate) fn is_overwritten(&self, blob: BlobId, version: &Version) -> bool {
+        self.versions_of(blob).any(|made| made.version.dominates(version))
+    }
+
+    /// Whether a node of that history must show `own`, the history's version, because no other version can win.
+    pub(super) fn is_certain(&self, history: NodeId, blob: BlobId, own: Option<&Version>) -> bool {
+        let loses = |other: &Version, own: &Version| {
+            own.dominates(other) || other.origin.timeline() < history.timeline() && other.clock.entry(history) < own.stamp
+        };
+        let mut others = self.versions_of(blob).map(|made| &made.version).filter(|other| other.origin != history);
+        !self.is_doubted(history) && others.all(|other| own.is_some_and(|own| loses(other, own)))
+    }
+
+    /// A majority has accepted the outcomes of the next slot of that history.
+    pub(crate) fn on_chosen(&mut self, history: NodeId, slot: u64, outcomes: &Outcomes) {
+        if self.is_subverted {
+            return;
+        }
+        for outcome in outcomes.list.iter().filter(|outcome| !is_wild(outcome.request.blob)) {
+            let blob = outcome.request.blob;
+            if let Err(what) = self.check_outcome(history, outcomes.period, outcome) {
+                let verdict =
+                    outcome.verdict.version().map_or_else(|| format!("{:?}", outcome.verdict), |version| version.id().to_string());
+                return self.fail(format!("slot {slot} {what}: {verdict} of {blob}"));
+            }
+            if let Some((version, request)) = outcome.verdict.version().zip(self.request(outcome.request)) {
+                self.add_ordered(request.host, blob, version);
+                self.orders.logs.entry(history).or_default().versions.entry(blob).or_default().push((slot, version.clone()));
+            }
+        }
+    }
+
+    fn check_outcome(&mut self, history: NodeId, period: u64, outcome: &Outcome) -> Result<(), &'static str> {
+        let (blob, verdict) = (outcome.request.blob, &outcome.verdict);
+        let Some(attempts) = self.orders.requests.get_mut(&outcome.request) else {
+            // The hostile guest may ask for anything, as long as it is refused.
+            return if verdict.version().is_none() { Ok(()) } else { Err("has a version that no client asked for") };
+        };
+        let before = attempts.last.replace((history, period));
+        if attempts.verdicts.iter().any(|earlier| earlier.repeated() == *verdict) {
+            return Ok(());
+        }
+        attempts.verdicts.push(verdict.clone());
+        if attempts.verdicts.len() > attempts.made || before.is_some_and(|(of, earlier)| of == history && period < earlier + 2) {
+            return Err("judges a request a second time");
+        }
+        if !attempts.is_accounted_for() {
+            return Err("has a write whose client was told that it changed nothing");
+        }
+        let request = attempts.request.clone();
+        if let Some(version) = verdict.version() {
+            self.check_version(history, blob, &request, version)?;
+        }
+        self.check_verdict(history, blob, &request, verdict)
+    }
+
+    fn check_version(&self, history: NodeId, blob: BlobId, request: &Request, version: &Version) -> Result<(), &'static str> {
+        if version.origin != history || version.content != request.content {
+            return Err("has a version that does not say what its client said");
+        }
+        if self.orders.logs.get(&history).and_then(|log| log.last(blob)).is_some_and(|last| !version.dominates(last)) {
+            return Err("has a version that does not cover the one before");
+        }
+        if version.clock.iter().any(|(other, _)| other.succeeds(history)) {
+            return Err("overwrites a version of a later timeline");
+        }
+        // The coordinator may or may not have seen a version of its own that never became durable.
+        let winner = |all: bool| {
+            let covered = self.covered_by(blob, version).filter(|made| all || made.durable || self.is_decided(blob, &made.version));
+            let winner = covered.map(|made| &made.version).collect::<Vec<_>>();
+            let live = winner.iter().rev().filter(|lower| !winner.iter().rev().any(|upper| upper.dominates(lower)));
+            live.max_by_key(|live| (live.origin.timeline(), live.id())).and_then(|live| Some(live.content.payload()?.hash))
+        };
+        let is_modelled = self.is_certain(history, blob, self.orders.logs.get(&history).and_then(|log| log.last(blob)));
+        let held = is_modelled || self.has_doubts() || [true, false].into_iter().any(|all| holds(&request.condition, winner(all)));
+        if held { Ok(()) } else { Err("has a version against its condition") }
+    }
+
+    fn check_verdict(&self, history: NodeId, blob: BlobId, request: &Request, verdict: &Verdict) -> Result<(), &'static str> {
+        let Some(log) = self.orders.logs.get(&history) else { return Ok(()) };
+        let bucket = Bucket::of(blob);
+        let needed = bucket
+            .iter()
+            .flat_map(|bucket| if blob == bucket.settings { &bucket.keys[..] } else { std::slice::from_ref(&bucket.settings) });
+        if !needed.copied().chain([blob]).all(|blob| self.is_certain(history, blob, log.last(blob))) {
+            return Ok(());
+        }
+        let value = log.value(blob);
+        let reasons = [
+            bucket.filter(|bucket| blob != bucket.settings && log.value(bucket.settings).is_none()).map(|_| Rejection::NoBucket),
+            (request.content == Content::Tombstone && value.is_none())
+                .then(|| log.last(blob).map_or(Rejection::Unknown, |last| Rejection::Deleted(last.id()))),
+            (!holds(&request.condition, value)).then_some(Rejection::Unexpected(value)),
+            (request.condition.empty_bucket().and(bucket))
+                .filter(|bucket| bucket.keys.iter().any(|key| log.value(*key).is_some()))
+                .map(|_| Rejection::BucketNotEmpty),
+        ];
+        // The bytes of another history's version may lie behind a tombstone, and a delete removes them.
+        let has_siblings = self.versions_of(blob).any(|made| made.version.origin != history);
+        let is_right = match verdict {
+            Verdict::Written { replaced, .. } => {
+                let is_allowed = |reason: &Rejection| has_siblings && matches!(reason, Rejection::Deleted(_));
+                *replaced == value.is_some() && reasons.iter().flatten().all(is_allowed)
+            }
+            Verdict::Rejected(Rejection::NoRoom) => self.was_short,
+            // Only the clients of other blobs restore versions.
+            Verdict::Rejected(Rejection::NoSuchVersion) => bucket.is_none(),
+            // Without its settings, the coordinator cannot know that the bucket of other clients is eventual.
+            Verdict::Rejected(Rejection::NoBucket) if bucket.is_none() => blob.is_of_key(),
+            Verdict::Rejected(rejection) => reasons.contains(&Some(*rejection)),
+            Verdict::Repeated { .. } => false,
+        };
+        if is_right { Ok(()) } else { Err("has a verdict that a register would not give") }
+    }
+
+    /// The client of an attempt gets its answer.
+    pub(crate) fn on_answered(&mut self, id: RequestId, result: &Result<Written, WriteError>) {
+        let Some(attempts) = self.orders.requests.get_mut(&id).filter(|_| !self.is_subverted) else { return };
+        let is_answer = |verdict: &Verdict| match (verdict, result) {
+            (Verdict::Written { version, replaced }, Ok(written)) => {
+                (version.id(), version.content.payload(), *replaced) == (written.version, written.payload.as_ref(), written.replaced)
+            }
+            (Verdict::Rejected(rejection), Err(error)) => WriteError::from(*rejection) == *error,
+            (Verdict::Written { .. } | Verdict::Repeated { .. } | Verdict::Rejected(_), _) => false,
+        };
+        let is_right = match result {
+            _ if attempts.verdicts.iter().any(is_answer) => true,
+            Err(WriteError::Undecided | WriteError::Store(_)) => true,
+            Err(
+                WriteError::Unexpected(_)
+                | WriteError::Unknown
+                | WriteError::Deleted(_)
+                | WriteError::NoBucket
+                | WriteError::BucketNotEmpty,
+            ) => false,
+            Err(_) => {
+                attempts.unavailable += 1;
+                attempts.is_accounted_for()
+            }
+            Ok(_) => false,
+        };
+        self.require(is_right, || format!("a client of {} gets an answer that the log does not give: {result:?}", id.blob));
+    }
+
+    /// Fails if no client has asked for the content of an ordered version. This holds even if a voter is hostile.
+    pub(super) fn check_requested(&mut self, host: usize, blob: BlobId, version: &Version) {
+        let [first, last] = [uuid::Uuid::nil(), uuid::Uuid::max()].map(|name| RequestId { blob, name });
+        let is_requested = self.orders.requests.range(first..=last).any(|(_, attempts)| attempts.request.content == version.content);
+        self.require(is_requested, || format!("n{host} has version {} of {blob}, which no client asked for", version.id()));
+    }
+
+    /// Fails if a version would take a key out of its bucket without a delete.
+    pub(super) fn check_place(&mut self, host: usize, blob: BlobId, version: &Version) {
+        let Some(payload) = version.content.payload().filter(|_| blob.is_of_key()) else { return };
+        let named = payload.object.as_ref().zip(blob.owner()).map(|(object, owner)| BlobId::of_key(owner, &object.bucket, &object.key));
+        self.require(named == Some(blob), || format!("at n{host} the key of {blob} vanishes from its bucket"));
+    }
+}

@@ -1,0 +1,92 @@
+//! Checks that reads in strong buckets are linearizable, and that a node has the slots that it claims to have.
+//!
+//! The slots give the order of the writes, so no search is needed. A slot is **visible** once any disk has applied it
+//! or any read has shown it. A write is answered only after its slot is visible.
+//!
+//! 1. A read of one or several keys shows the state after one slot, and not after an earlier slot than the last that
+//!    was visible when the read began.
+//! 2. A read covers the records that the founder of the history had.
+//! 3. A disk that has applied a slot, and is not marked as incomplete, covers all versions up to that slot.
+//!
+//! Each history has its own order, because nothing is promised across a recovery.
+
+use std::collections::BTreeMap;
+
+use gossip_cdn_protocol::{BlobId, NodeId, Record, Version};
+
+use super::Checker;
+use super::ordered::Log;
+
+/// The last visible slot of each history, by the origin of its versions.
+pub(crate) type Visible = BTreeMap<NodeId, u64>;
+
+impl Log {
+    /// The version of a blob after that slot.
+    fn version_at(&self, blob: BlobId, slot: u64) -> Option<&Version> {
+        let versions = self.versions.get(&blob)?;
+        versions[..versions.partition_point(|(of, _)| *of <= slot)].last().map(|(_, version)| version)
+    }
+
+    /// The first slot after which the blob has that version, and the first one after which it no longer has it.
+    fn span(&self, blob: BlobId, version: Option<&Version>) -> Option<(u64, u64)> {
+        let versions = self.versions.get(&blob).map_or(&[][..], Vec::as_slice);
+        let end = |next: usize| versions.get(next).map_or(u64::MAX, |(slot, _)| *slot);
+        let Some(version) = version else { return Some((0, end(0))) };
+        versions.iter().rposition(|(_, own)| own == version).map(|n| (versions[n].0, end(n + 1)))
+    }
+}
+
+impl Checker {
+    /// What a read that begins now must show.
+    pub(crate) fn visible(&self) -> &Visible {
+        &self.visible
+    }
+
+    pub(crate) fn on_visible(&mut self, history: NodeId, slot: u64) {
+        let visible = self.visible.entry(history).or_default();
+        *visible = slot.max(*visible);
+    }
+
+    /// A node of that history shows these records to a read that began when `began` was visible.
+    pub(crate) fn on_read(&mut self, host: usize, history: NodeId, began: &Visible, records: &[(BlobId, Record)]) {
+        if !self.is_subverted {
+            match self.place_read(history, began.get(&history).copied().unwrap_or(0), records) {
+                Ok(slot) => self.on_visible(history, slot),
+                Err(what) => self.fail(format!("a read at n{host} {what}")),
+            }
+        }
+    }
+
+    /// The first slot after which a read could show these records.
+    fn place_read(&self, history: NodeId, visible: u64, records: &[(BlobId, Record)]) -> Result<u64, String> {
+        let Some(log) = self.orders.logs.get(&history) else { return Ok(0) };
+        let (mut first, mut end) = (visible, u64::MAX);
+        for (blob, record) in records {
+            let least = log.version_at(*blob, visible);
+            let base = log.base.get(blob).into_iter().flat_map(Record::versions);
+            if let Some(missed) = base.chain(least).find(|version| !self.is_covered(*blob, record, version)) {
+                return Err(format!("is stale: it misses {} of {blob}, although slot {visible} was visible", missed.id()));
+            }
+            let own = record.versions().iter().find(|version| version.origin == history).or(least);
+            if self.is_certain(history, *blob, own) {
+                let (from, until) = log.span(*blob, record.winner()).ok_or_else(|| format!("shows a version of {blob} that has lost"))?;
+                (first, end) = (first.max(from), end.min(until));
+            }
+        }
+        if first < end { Ok(first) } else { Err(format!("shows a state that never was: slot {first} without slot {end}")) }
+    }
+
+    /// Whether a record covers that version, or no disk does any more.
+    fn is_covered(&self, blob: BlobId, record: &Record, version: &Version) -> bool {
+        record.covers(version) || self.memory.is_lost(blob, version.id())
+    }
+
+    /// A complete disk has applied that slot.
+    pub(crate) fn on_applied(&mut self, host: usize, history: NodeId, slot: u64, has: impl Fn(BlobId, &Version) -> bool) {
+        let Some(log) = self.orders.logs.get(&history) else { return };
+        let mut versions = log.versions.keys().filter_map(|blob| Some((*blob, log.version_at(*blob, slot)?)));
+        if let Some((blob, version)) = versions.find(|(blob, version)| !has(*blob, version) && !self.memory.is_lost(*blob, version.id())) {
+            self.fail(format!("n{host} has applied slot {slot}, and lacks {} of {blob}", version.id()));
+        }
+    }
+}

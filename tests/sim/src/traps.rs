@@ -1,0 +1,248 @@
+//! Defines *traps*: scripted scenarios for the planted bugs that random seeds reach too rarely.
+//!
+//! A trap asserts nothing itself. It leads a network into one situation, and the usual checks must fail there with the
+//! bug and hold without it.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::history::tail::Retention;
+use gossip_cdn_protocol::planted::Bug;
+use gossip_cdn_protocol::wire::Kind;
+use gossip_cdn_protocol::{BlobId, Command};
+
+use crate::client::{STRONG, Wish};
+use crate::faults::Plan;
+use crate::plant::Plant;
+use crate::report::{Outcome, run};
+use crate::world::{Again, Settings, Unsynced, World};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Periods of a fifth of a second, and no more of a tail than the rules demand.
+pub const BRIEF: Retention =
+    Retention { period: Duration::from_millis(200), period_bytes: 1 << 20, tail: Duration::ZERO, tail_bytes: 0, slots: 2 };
+
+/// A scenario, and the bug that it catches.
+#[derive(Debug, Clone, Copy)]
+pub struct Trap {
+    /// The bug.
+    pub plant: Plant,
+    script: fn(&mut World),
+}
+
+/// All traps.
+pub const TRAPS: [Trap; 13] = [
+    Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
+    Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
+    Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
+    Trap { plant: Plant::Core(Bug::BarrierJoined), script: a_read_comes_while_an_older_barrier_waits },
+    Trap { plant: Plant::Core(Bug::BarrierOldEpoch), script: new_voters_write_without_half_of_the_old_ones },
+    Trap { plant: Plant::Core(Bug::SilentVoterAnswers), script: a_voter_has_forgotten_its_vote },
+    Trap { plant: Plant::Core(Bug::ListAhead), script: gossip_brings_the_later_of_two_writes },
+    Trap { plant: Plant::Core(Bug::IncompleteCounts), script: a_disk_fills_during_a_catch_up },
+    Trap { plant: Plant::Core(Bug::SlotAtEnd), script: the_log_is_cut_again_during_a_catch_up },
+    Trap { plant: Plant::DamageIgnored, script: a_record_is_damaged },
+    Trap { plant: Plant::Core(Bug::TimelineUnranked), script: the_old_majority_outlives_a_recovery },
+    Trap { plant: Plant::Core(Bug::TimelineUnfenced), script: the_old_majority_outlives_a_recovery },
+    Trap { plant: Plant::Core(Bug::RecoveryMergesLostBatch), script: a_survivor_holds_a_batch_that_has_lost },
+];
+
+impl Trap {
+    /// Runs the scenario, with its bug or without.
+    pub fn spring(self, is_planted: bool, trace: bool) -> Outcome {
+        let settings = Settings { plant: is_planted.then_some(self.plant), trace, ..Settings::default() };
+        run(1, World::new(1, settings, |_| Plan::calm()), self.script)
+    }
+}
+
+/// Starts three voters with an empty strong bucket. The first one coordinates.
+pub fn three_voters(world: &mut World, retention: Retention) {
+    world.retain(retention);
+    world.founds(0);
+    world.acquainted(3);
+    world.run_for(5 * SECOND);
+    world.write_and_wait(0, STRONG[0].make());
+    world.run_for(SECOND);
+}
+
+/// Adds a host and starts it.
+pub fn newcomer(world: &mut World) -> usize {
+    let host = world.add();
+    world.start(host);
+    host
+}
+
+/// Decides slots that change nothing, until all earlier ones have left a [`BRIEF`] tail.
+pub fn outlast_the_tail(world: &mut World, host: usize) {
+    for _ in 0..4 {
+        world.write_and_wait(host, STRONG[1].delete(0));
+        world.run_for(BRIEF.period);
+    }
+}
+
+fn put(world: &mut World, host: usize, key: usize, seed: u64) {
+    world.write_and_wait(host, STRONG[0].put(key, seed));
+}
+
+/// Host 2 misses a write and the slots after it, and is reachable again when they are cut.
+fn miss_a_write(world: &mut World, key: usize) {
+    let (cut, skips) = (world.split([2]), world.coverage().skips);
+    put(world, 0, key, key as u64);
+    outlast_the_tail(world, 0);
+    world.mend(cut);
+    world.write(0, STRONG[1].delete(0));
+    world.wait_for(|world| (world.coverage().skips > skips).then_some(()));
+    world.run_for(SECOND / 2);
+}
+
+fn a_batch_is_decided_long_after_its_client_gave_up(world: &mut World) {
+    three_voters(world, BRIEF);
+    (1..3).for_each(|host| world.hold(host, Kind::History));
+    put(world, 0, 0, 1);
+    world.run_for(5 * SECOND);
+    (1..3).for_each(|host| world.release(host, Kind::History));
+    world.run_for(20 * SECOND);
+}
+
+/// A loose blob has the same bytes, so they move away from drained nodes. Then that blob is deleted.
+fn placement_moves_bytes_that_a_request_pins(world: &mut World) {
+    let loose = BlobId(uuid::Uuid::from_u128(1));
+    world.max_voters(3);
+    three_voters(world, Retention::default());
+    let origin = newcomer(world);
+    world.set_copies(0, 2, 0);
+    world.write(0, Wish::put(Some(loose), 1, 1000));
+    world.run_for(20 * SECOND);
+    (0..3).for_each(|host| world.hold(host, Kind::Submit));
+    put(world, origin, 0, 1);
+    world.keeping(loose).into_iter().for_each(|host| world.drain(host, true));
+    world.run_for(30 * SECOND);
+    world.write(0, Wish::delete(loose));
+    world.run_for(2 * SECOND);
+    (0..3).for_each(|host| world.release(host, Kind::Submit));
+    world.run_for(5 * SECOND);
+}
+
+/// The origin gets no answer from the coordinator, and orders its request itself.
+fn a_copy_of_a_request_arrives_after_the_tail(world: &mut World) {
+    three_voters(world, BRIEF);
+    world.hold(0, Kind::Submit);
+    put(world, 2, 0, 1);
+    put(world, 2, 0, 2);
+    outlast_the_tail(world, 2);
+    world.release(0, Kind::Submit);
+    world.run_for(5 * SECOND);
+}
+
+fn a_read_comes_while_an_older_barrier_waits(world: &mut World) {
+    three_voters(world, Retention::default());
+    [Kind::Barrier, Kind::History].into_iter().for_each(|kind| world.hold(2, kind));
+    world.list(2, &STRONG[0], Duration::ZERO);
+    world.run_for(SECOND / 100);
+    put(world, 0, 0, 1);
+    world.list(2, &STRONG[0], Duration::ZERO);
+    world.release(2, Kind::Barrier);
+    world.run_for(SECOND);
+}
+
+/// Host 2 knows only the first three voters. It asks host 1, which knows the two new ones but not their write.
+fn new_voters_write_without_half_of_the_old_ones(world: &mut World) {
+    three_voters(world, Retention::default());
+    world.hold(2, Kind::History);
+    (0..2).for_each(|_| _ = newcomer(world));
+    world.wait_for(|world| [0, 1, 3, 4].into_iter().all(|host| world.voters(host) == 5).then_some(()));
+    world.split([1, 2]);
+    put(world, 0, 0, 1);
+    world.get(2, STRONG[0].keys[0], Some(STRONG[0].name));
+    world.run_for(SECOND / 2);
+    world.release(2, Kind::History);
+    world.run_for(10 * SECOND);
+}
+
+/// Host 1 is put back to before a write, and has not yet asked the others what they have seen of it.
+fn a_voter_has_forgotten_its_vote(world: &mut World) {
+    three_voters(world, Retention::default());
+    world.back_up(1);
+    let cut = world.split([2]);
+    put(world, 0, 0, 1);
+    world.crash(1, Unsynced::KeepAll);
+    world.put_back(1, Again::Unawares);
+    world.split([0]);
+    world.mend(cut);
+    world.hold(1, Kind::History);
+    world.start(1);
+    world.list_and_wait(2, &STRONG[0]);
+}
+
+fn gossip_brings_the_later_of_two_writes(world: &mut World) {
+    three_voters(world, Retention::default());
+    world.list(2, &STRONG[0], SECOND);
+    world.run_for(SECOND / 10);
+    world.hold(2, Kind::History);
+    world.deafen(2);
+    (0..2).for_each(|key| put(world, 0, key, key as u64));
+    world.ask(0, Command::MakeVisible(STRONG[0].keys[1]));
+    world.run_for(2 * SECOND);
+}
+
+fn a_disk_fills_during_a_catch_up(world: &mut World) {
+    three_voters(world, BRIEF);
+    world.deafen(2);
+    world.hold(2, Kind::Records);
+    miss_a_write(world, 0);
+    world.fill(2, true);
+    world.release(2, Kind::Records);
+    world.run_for(SECOND);
+    world.fill(2, false);
+    world.run_for(5 * SECOND);
+}
+
+fn the_log_is_cut_again_during_a_catch_up(world: &mut World) {
+    three_voters(world, BRIEF);
+    world.deafen(2);
+    world.hold(2, Kind::Records);
+    (0..2).for_each(|key| miss_a_write(world, key));
+    world.release(2, Kind::Records);
+    world.run_for(5 * SECOND);
+}
+
+fn a_record_is_damaged(world: &mut World) {
+    three_voters(world, Retention::default());
+    put(world, 0, 0, 1);
+    world.run_for(SECOND);
+    world.damage(2, STRONG[0].keys[0]);
+    world.start(2);
+    world.list_and_wait(2, &STRONG[0]);
+}
+
+/// Both sides write one key, the old one later. After they have met, a node of the old side writes it again.
+fn the_old_majority_outlives_a_recovery(world: &mut World) {
+    three_voters(world, Retention::default());
+    let cut = world.split([2]);
+    world.run_for(10 * SECOND);
+    world.recover(2);
+    world.run_for(5 * SECOND);
+    put(world, 2, 0, 1);
+    put(world, 0, 0, 2);
+    world.mend(cut);
+    world.run_for(40 * SECOND);
+    put(world, 0, 0, 3);
+    world.list_and_wait(1, &STRONG[0]);
+}
+
+/// The coordinator has accepted a delete alone, and the others have decided that slot otherwise.
+fn a_survivor_holds_a_batch_that_has_lost(world: &mut World) {
+    three_voters(world, Retention::default());
+    put(world, 0, 0, 1);
+    world.run_for(SECOND);
+    let cut = world.split([0]);
+    world.write(0, STRONG[0].delete(0));
+    world.write_and_wait(1, STRONG[0].delete(1));
+    world.hold(0, Kind::History);
+    world.hold(1, Kind::Submit);
+    world.mend(cut);
+    world.lose_disk(2);
+    world.run_for(2 * SECOND);
+    world.recover(1);
+    world.run_for(10 * SECOND);
+}

@@ -1,0 +1,187 @@
+//! Tells the checker what the disks accept and apply of the log of writes, and checks what must be on them.
+//!
+//! 1. The newest decided version of each blob has its bytes on two disks, less those that were lost since its request
+//!    began. One disk is enough where there was one voter or `copies` was 1, unless the answer has promised two.
+//! 2. That holds only while no node has left the version's history, because a node drops its pins when it does.
+//! 3. When the network is at rest, no pin is left and every tail is within its bound.
+
+use std::collections::BTreeMap;
+
+use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore};
+use gossip_cdn_protocol::history::outcome::Outcomes;
+use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::model::item::ItemHasher;
+use gossip_cdn_protocol::{BlobId, ContentHash, NodeId, Persist, Version};
+
+use super::{CLUSTER, World};
+use crate::client::Bucket;
+use crate::quorum::Chosen;
+use crate::transcript;
+
+/// The newest decided version of a blob.
+#[derive(Debug)]
+struct Newest {
+    founding: Founding,
+    version: Version,
+    /// When its request began.
+    since: u64,
+    /// How many disks must have its bytes.
+    disks: usize,
+}
+
+/// What the world knows about the log of writes.
+#[derive(Debug)]
+pub(super) struct Ordering {
+    newest: BTreeMap<BlobId, Newest>,
+    hasher: ItemHasher,
+    /// The greatest number of an epoch that a disk has.
+    epoch: u64,
+}
+
+impl Default for Ordering {
+    fn default() -> Self {
+        Self { newest: BTreeMap::new(), hasher: ItemHasher::new(CLUSTER), epoch: 1 }
+    }
+}
+
+impl World {
+    /// The origin of the versions that a host's history decides.
+    pub(super) fn history_origin(&self, host: usize) -> Option<NodeId> {
+        self.hosts[host].core.as_ref()?.history_origin()
+    }
+
+    /// A host asks its disk for something.
+    pub(super) fn watch_persist(&mut self, number: usize, persist: &Persist) {
+        let host = &self.hosts[number];
+        for change in &persist.history {
+            if let HistoryChange::Join(founding) = change {
+                let platter = host.disk.platter();
+                let strong = platter.records().filter(|(key, _)| Bucket::of(key.blob).is_some());
+                self.checker.on_founded(founding.origin(host.network), || strong.map(|(key, record)| (key.blob, record.clone())).collect());
+                // The history that the host leaves may still decide these writes.
+                platter.pinned().for_each(|hash| self.checker.endanger(hash));
+            } else if let HistoryChange::Accept(slot, accepted) = change {
+                accepted.batch.outcomes().into_iter().for_each(|outcomes| self.checker.on_proposed(*slot, outcomes));
+            } else if let HistoryChange::Decide(_, batch, epoch) = change
+                && let Some(outcomes) = batch.outcomes().filter(|_| epoch.is_only(host.id))
+            {
+                self.checker.on_decided_alone(number, outcomes);
+            }
+        }
+    }
+
+    /// Changes of a host's history have become durable.
+    pub(super) fn watch_history(&mut self, number: usize, changes: &[HistoryChange]) {
+        let sound = self.quorums.on_durable(self.hosts[number].id, changes);
+        self.require_of_history(sound.map_err(|what| format!("n{number} has {what}")));
+        self.quorums.take_chosen().into_iter().for_each(|chosen| self.on_chosen(number, chosen));
+        for change in changes {
+            self.coverage.skips += u64::from(matches!(change, HistoryChange::Skip(_)));
+            self.coverage.catch_ups += u64::from(matches!(change, HistoryChange::CaughtUp(_)));
+            if let HistoryChange::Decide(_, _, epoch) = change
+                && epoch.number > self.ordering.epoch
+            {
+                self.ordering.epoch = epoch.number;
+                self.on_new_voters();
+            }
+        }
+        if changes.iter().any(|change| matches!(change, HistoryChange::Decide(..) | HistoryChange::Skip(_) | HistoryChange::CaughtUp(_))) {
+            self.check_applied(number);
+        }
+    }
+
+    fn on_chosen(&mut self, number: usize, Chosen { founding, slot, voters, outcomes }: Chosen) {
+        self.note(None, format_args!("slot {slot} of period {} is chosen, with {} outcomes", outcomes.period, outcomes.list.len()));
+        self.coverage.slots += 1;
+        self.checker.on_chosen(founding.origin(self.hosts[number].network), slot, &outcomes);
+        for (outcome, version) in outcomes.versions() {
+            if let Some(settings) = version.content.payload().filter(|payload| payload.is_settings()) {
+                // They have no bytes that a pin could keep.
+                self.checker.endanger(settings.hash);
+            }
+            let Some(request) = self.checker.request(outcome.request) else { continue };
+            let newest = Newest { founding, version: version.clone(), since: request.began, disks: request.disks.min(voters) };
+            self.ordering.newest.insert(outcome.request.blob, newest);
+            self.check_bytes(outcome.request.blob);
+        }
+    }
+
+    /// The history of a host's disk and the last slot that it has applied; `None` if its records are incomplete.
+    pub(super) fn applied(&self, number: usize) -> Option<(NodeId, u64)> {
+        let history = self.hosts[number].disk.history();
+        let founding = history.founding().filter(|_| !history.is_incomplete())?;
+        Some((founding.origin(self.hosts[number].network), history.decided()))
+    }
+
+    /// Fails if a host's disk lacks a version of a slot that it has applied.
+    pub(super) fn check_applied(&mut self, number: usize) {
+        let (host, hasher) = (&self.hosts[number], &self.ordering.hasher);
+        let platter = host.disk.platter();
+        let Some(founding) = platter.history().founding().filter(|_| !host.is_hostile()) else { return };
+        let (history, slot) = (founding.origin(host.network), platter.history().decided());
+        self.checker.on_visible(history, slot);
+        if !platter.history().is_incomplete() {
+            self.checker.on_applied(number, history, slot, |blob, version| platter.covers(hasher.key(blob), version));
+        }
+    }
+
+    /// The number of disks that a write at that host has to reach before it is ordered.
+    pub(super) fn disks_promised(&self, number: usize) -> usize {
+        let voters = self.hosts[number].core.as_ref().map_or(0, |core| core.history().voters().voters.len());
+        if voters > 1 { self.honest_copies(2) } else { 1 }
+    }
+
+    /// A client is told that an ordered write is on that many disks. The answer to a repeat adds no promise.
+    pub(super) fn on_promised(&mut self, written: &Written) {
+        let disks = self.honest_copies(written.copies.min(2));
+        if let Some(newest) =
+            self.ordering.newest.get_mut(&written.blob).filter(|newest| newest.version.id() == written.version && !written.is_repeat)
+        {
+            newest.disks = newest.disks.max(disks);
+            self.check_bytes(written.blob);
+        }
+    }
+
+    /// Checks rule 1 for the copies that a host has let go.
+    pub(super) fn check_released(&mut self, number: usize) {
+        for hash in self.hosts[number].disk.take_released() {
+            let named = self.ordering.newest.iter().filter(|(_, newest)| newest.hash() == Some(hash));
+            named.map(|(blob, _)| *blob).collect::<Vec<_>>().into_iter().for_each(|blob| self.check_bytes(blob));
+        }
+    }
+
+    fn check_bytes(&mut self, blob: BlobId) {
+        let Some((newest, hash)) = self.ordering.newest.get(&blob).and_then(|newest| Some((newest, newest.hash()?))) else { return };
+        let kept = self.hosts.iter().filter(|host| host.disk.platter().keeps(hash)).count();
+        let due = self.honest_copies(newest.disks).saturating_sub(self.placed.losses_of(hash, newest.since));
+        let is_void =
+            || self.checker.is_subverted || self.quorums.was_left(newest.founding) || self.checker.is_overwritten(blob, &newest.version);
+        if kept < due && !is_void() {
+            self.checker.fail(format!("the newest version of {blob} has its bytes {} on {kept} of {due} disks", transcript::hash(hash)));
+        }
+    }
+
+    /// Why rule 3 does not hold yet.
+    pub fn log_gap(&self) -> Option<String> {
+        self.honest().filter(|host| host.core.is_some()).find_map(|host| {
+            let platter = host.disk.platter();
+            let pin = platter.pinned().next().map(|hash| format!("n{} still pins {}", host.number, transcript::hash(hash)));
+            pin.or_else(|| self.is_overdue(platter.history()).then(|| format!("the tail of n{} exceeds its bound", host.number)))
+        })
+    }
+
+    /// Whether a tail is too large although its first slot is no longer needed.
+    fn is_overdue(&self, history: &impl HistoryStore) -> bool {
+        let slots = history.slots(0, usize::MAX).unwrap_or_default();
+        let tail: Vec<(u64, &Outcomes)> = slots.iter().filter_map(|(slot, batch)| Some((*slot, batch.outcomes()?))).collect();
+        let (Some((first, oldest)), Some((last, newest))) = (tail.first(), tail.last()) else { return false };
+        let is_needed = oldest.period + 1 >= newest.period || first + self.retention.slots > *last;
+        !is_needed && tail.iter().map(|(_, outcomes)| outcomes.weight()).sum::<usize>() > self.retention.tail_bytes
+    }
+}
+
+impl Newest {
+    fn hash(&self) -> Option<ContentHash> {
+        self.version.content.payload().filter(|payload| !payload.is_settings()).map(|payload| payload.hash)
+    }
+}

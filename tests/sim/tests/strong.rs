@@ -1,0 +1,257 @@
+//! Tests strong buckets in the situations that their design names, and in those that random seeds have found.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::Command;
+use gossip_cdn_protocol::history::message::Channel;
+use gossip_cdn_protocol::history::tail::Retention;
+use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::wire::Kind;
+use gossip_cdn_sim::report::{summary, swarm};
+use gossip_cdn_sim::traps::{BRIEF, TRAPS, newcomer, outlast_the_tail, three_voters};
+use gossip_cdn_sim::world::{Again, Unsynced};
+use gossip_cdn_sim::{Model, STRONG, Settings, Wish, World};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn network(retention: Retention) -> World {
+    let mut world = World::calm(1, false);
+    three_voters(&mut world, retention);
+    world
+}
+
+#[track_caller]
+fn write(world: &mut World, host: usize, wish: Wish) {
+    let result = world.write_and_wait(host, wish);
+    assert!(matches!(result, Some(Ok(_))), "{result:?}, {:?}", world.failure());
+}
+
+/// Stores the payload with that number under a key.
+#[track_caller]
+fn put(world: &mut World, host: usize, key: usize, number: u64) {
+    write(world, host, STRONG[0].put(key, number));
+}
+
+/// Asserts that a host lists the payloads with these numbers, key by key.
+#[track_caller]
+fn assert_lists(world: &mut World, host: usize, numbers: [Option<u64>; 3]) {
+    let expected = numbers.map(|number| STRONG[0].put(0, number?).hash());
+    let found = world.list_and_wait(host, &STRONG[0]).map(|found| found.map(|hashes| hashes[..3].to_vec()));
+    assert_eq!((found, world.failure()), (Some(Ok(expected.to_vec())), None));
+}
+
+#[track_caller]
+fn recover(world: &mut World, host: usize) {
+    let reply = world.recover(host).and_then(|call| world.wait_for(|world| world.reply(call)));
+    assert!(matches!(reply, Some(Reply::Recover(Ok(_)))), "{reply:?}, {:?}", world.failure());
+}
+
+#[test]
+fn seeds_pass_and_reach_the_rare_paths() {
+    let outcomes = swarm(1, 40, &Settings::of_strong(), 2);
+    let text = summary(&outcomes, "again");
+    assert!(outcomes.iter().all(|outcome| outcome.failure.is_none()), "{text}");
+    let coverage = || outcomes.iter().map(|outcome| outcome.coverage);
+    assert!(coverage().map(|seen| seen.slots.min(seen.reads)).sum::<u64>() > 400, "{text}");
+    assert!(coverage().any(|seen| seen.skips > 0 && seen.catch_ups > 0) && coverage().any(|seen| seen.recoveries > 0), "{text}");
+}
+
+#[test]
+fn no_trap_springs_without_its_bug() {
+    for trap in TRAPS {
+        assert_eq!(trap.spring(false, false).failure, None, "{}", trap.plant);
+    }
+}
+
+#[test]
+fn an_acknowledged_write_survives_the_disk_of_its_origin() {
+    for origin in 0..3 {
+        let mut world = network(Retention::default());
+        put(&mut world, origin, 0, 1);
+        world.lose_disk(origin);
+        world.run_for(10 * SECOND);
+        for host in (0..3).filter(|host| *host != origin) {
+            assert_lists(&mut world, host, [Some(1), None, None]);
+            assert!(world.holds_winner(host, STRONG[0].keys[0]));
+        }
+    }
+}
+
+#[test]
+fn a_minority_refuses_to_read_and_to_write() {
+    let mut world = network(Retention::default());
+    world.split([2]);
+    put(&mut world, 0, 0, 1);
+    assert_eq!(world.list_and_wait(2, &STRONG[0]), Some(Err(Unavailable::NoMajority)));
+    world.run_for(10 * SECOND);
+    assert_eq!(world.write_and_wait(2, STRONG[0].delete(0)), Some(Err(WriteError::Unavailable(Unavailable::NoMajority))));
+}
+
+#[test]
+fn a_newcomer_passes_over_the_slots_that_are_cut_and_lists_what_they_wrote() {
+    let mut world = network(Retention { slots: Retention::default().slots, ..BRIEF });
+    put(&mut world, 0, 1, 1);
+    (2..100).for_each(|number| put(&mut world, 0, 0, number));
+    let host = newcomer(&mut world);
+    assert_lists(&mut world, host, [Some(99), Some(1), None]);
+    assert_eq!((world.coverage().skips, world.counters(host).catch_ups), (1, 1));
+}
+
+#[test]
+fn lists_end_under_steady_writes_at_a_node_that_gossip_reaches_first() {
+    let mut world = network(BRIEF);
+    let mut lists = Vec::new();
+    for number in 0..300_usize {
+        world.write(0, STRONG[0].put(number % 3, number as u64));
+        lists.extend(world.list(2, &STRONG[0], SECOND / 10).filter(|_| number < 200));
+        world.hold(2, Kind::History);
+        world.run_for(SECOND / 100);
+        world.make_visible(0, STRONG[0].keys[number % 3]);
+        world.run_for(SECOND / 100);
+        world.release(2, Kind::History);
+        world.run_for(SECOND / 500);
+    }
+    assert!(lists.into_iter().all(|list| matches!(world.found(list), Some(Ok(_)))), "{:?}", world.failure());
+    assert_eq!(world.failure(), None);
+}
+
+#[test]
+fn an_upload_whose_second_copy_takes_many_periods_ends_under_steady_writes() {
+    let mut world = network(BRIEF);
+    let upload = world.write(1, STRONG[0].put_sized(0, 1, 30 << 20)).unwrap();
+    (0..8).for_each(|_| outlast_the_tail(&mut world, 0));
+    let reply = world.reply(upload);
+    assert!(matches!(&reply, Some(Reply::Write(Ok(written))) if written.copies == 2), "{reply:?}, {:?}", world.failure());
+}
+
+#[test]
+fn a_recovery_keeps_a_write_that_the_survivor_has_only_accepted() {
+    let mut world = network(Retention::default());
+    put(&mut world, 0, 0, 1);
+    world.run_for(SECOND);
+    world.lose_disk(2);
+    let slots = world.coverage().slots;
+    world.write(0, STRONG[0].put(0, 2));
+    world.wait_for(|world| (world.coverage().slots > slots).then_some(()));
+    world.lose_disk(0);
+    world.run_for(10 * SECOND);
+    assert_eq!(world.record(1, STRONG[0].keys[0]).winning_hash(), STRONG[0].put(0, 1).hash());
+    recover(&mut world, 1);
+    assert_lists(&mut world, 1, [Some(2), None, None]);
+    assert!(world.holds_winner(1, STRONG[0].keys[0]));
+}
+
+#[test]
+fn a_call_to_stop_voting_that_arrives_after_its_recovery_stops_nothing() {
+    let mut world = network(Retention::default());
+    world.lose_disk(2);
+    world.hold(1, Kind::Freeze);
+    recover(&mut world, 0);
+    world.run_for(10 * SECOND);
+    world.release(1, Kind::Freeze);
+    world.run_for(SECOND);
+    assert_eq!(world.voters(0), 2);
+    put(&mut world, 0, 0, 1);
+}
+
+/// Each node is the second node of the other's attempt, and has pinned the bytes before its own upload is durable.
+#[test]
+fn two_attempts_at_two_nodes_leave_only_when_both_disks_have_the_bytes() {
+    for millis in 0..30 {
+        let mut world = World::modelled(1, Model { fsync: 10_000, ..Model::default() });
+        three_voters(&mut world, Retention::default());
+        world.crash(2, Unsynced::KeepAll);
+        world.run_for(10 * SECOND);
+        world.write(0, STRONG[0].put(0, 1).named("a"));
+        world.run_for(Duration::from_millis(2 * millis));
+        write(&mut world, 1, STRONG[0].put(0, 1).named("a"));
+        assert_eq!(world.failure(), None);
+    }
+}
+
+#[test]
+fn an_only_voter_that_leaves_keeps_the_bytes_of_the_write_that_it_has_just_decided() {
+    let mut world = World::calm(1, false);
+    world.founds(0);
+    newcomer(&mut world);
+    write(&mut world, 0, STRONG[0].make());
+    world.write(0, STRONG[0].put(0, 1));
+    world.ask(0, Command::Leave);
+    world.run_for(SECOND);
+    assert_eq!((world.holds_winner(0, STRONG[0].keys[0]), world.failure()), (true, None));
+}
+
+#[test]
+fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
+    let mut world = World::calm(1, false);
+    world.founds(0);
+    newcomer(&mut world);
+    write(&mut world, 0, STRONG[0].make());
+    world.say(0, Channel::Ordered, None);
+    world.run_for(SECOND);
+    let copy = world.copy_disk(0, Again::Restored);
+    let cut = world.split([copy]);
+    world.start(copy);
+    put(&mut world, copy, 0, 1);
+    world.mend(cut);
+    world.run_for(40 * SECOND);
+    let call = world.ask(0, Command::AdoptHistory(world.founding(copy).unwrap().id)).unwrap();
+    assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptHistory(Ok(_)))));
+    assert_lists(&mut world, 0, [Some(1), None, None]);
+}
+
+#[test]
+fn lone_nodes_that_meet_keep_what_each_has_written() {
+    let mut world = World::calm(1, false);
+    world.stand_alone();
+    let cuts = [0, 1, 2].map(|host| world.split([host]));
+    for host in 0..3 {
+        newcomer(&mut world);
+        write(&mut world, host, STRONG[0].make());
+        put(&mut world, host, host, host as u64);
+    }
+    cuts.into_iter().for_each(|cut| world.mend(cut));
+    world.run_for(40 * SECOND);
+    assert_eq!((world.gap(), world.history_gap(), world.voters(0)), (None, None, 3));
+    (0..3).for_each(|host| assert_lists(&mut world, host, [Some(0), Some(1), Some(2)]));
+}
+
+#[test]
+fn a_founder_that_has_lost_all_its_nodes_gets_its_buckets_back_from_a_guest() {
+    let mut world = World::calm(1, false);
+    world.close();
+    world.founds(0);
+    (0..3).for_each(|_| _ = world.add());
+    world.give_to_guest([2], OwnerId(7), false);
+    (0..3).for_each(|host| world.start(host));
+    world.run_for(10 * SECOND);
+    write(&mut world, 0, STRONG[0].make());
+    put(&mut world, 1, 0, 1);
+    world.run_for(5 * SECOND);
+    (0..2).for_each(|host| world.lose_disk(host));
+    world.start(0);
+    world.run_for(20 * SECOND);
+    recover(&mut world, 0);
+    put(&mut world, 0, 1, 2);
+    assert_lists(&mut world, 0, [Some(1), Some(2), None]);
+    assert!(world.holds_winner(0, STRONG[0].keys[0]));
+}
+
+#[test]
+fn four_laptops_that_fall_asleep_in_turn_leave_three_servers_their_majority() {
+    let mut world = network(Retention::default());
+    let laptops = [(); 4].map(|()| newcomer(&mut world));
+    world.run_for(10 * SECOND);
+    assert_eq!(world.voters(0), 7);
+    for laptop in laptops {
+        world.crash(laptop, Unsynced::KeepAll);
+        world.run_for(45 * SECOND);
+    }
+    world.run_for(30 * SECOND);
+    assert_eq!(world.voters(0), 3);
+    world.crash(1, Unsynced::KeepAll);
+    put(&mut world, 0, 0, 1);
+    world.start(laptops[0]);
+    assert_lists(&mut world, laptops[0], [Some(1), None, None]);
+}
