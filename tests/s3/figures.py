@@ -7,9 +7,6 @@ error.
 
 import argparse
 import atexit
-import hashlib
-import hmac
-import http.client
 import os
 import re
 import socket
@@ -19,38 +16,17 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
+from load import BUCKET, CONNECTIONS, SCRIPTS, fill, free_address, presigned, rate, start_wrk
 from nodes import FOLDER, KEY, MIB, SECRET, Node, client, eventually, send
 
-BUCKET, CONNECTIONS, SECONDS = "figures", 32, 4
+SECONDS = 4
 FILES, FILE_SIZE = 10_000, 10 * 1024
-SCRIPTS = Path(__file__).parents[2] / "benches/src"
-NOW = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-SCOPE = f"{NOW[:8]}/us-east-1/s3/aws4_request"
-QUERY = (
-    f"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={quote(f'{KEY}/{SCOPE}', safe='')}&X-Amz-Date={NOW}"
-    "&X-Amz-Expires=86400&X-Amz-SignedHeaders=host"
-)
-SIGNING_KEY = b"AWS4" + SECRET.encode()
-for step in SCOPE.split("/"):
-    SIGNING_KEY = hmac.digest(SIGNING_KEY, step.encode(), "sha256")
-
-
-def presigned(server, method, key, more=""):
-    """A signed path. boto3 would take minutes for a million."""
-    request = f"{method}\n/{BUCKET}/{key}\n{QUERY}{more}\nhost:{server}\n\nhost\nUNSIGNED-PAYLOAD"
-    said = f"AWS4-HMAC-SHA256\n{NOW}\n{SCOPE}\n{hashlib.sha256(request.encode()).hexdigest()}"
-    return f"/{BUCKET}/{key}?{QUERY}{more}&X-Amz-Signature={hmac.digest(SIGNING_KEY, said.encode(), 'sha256').hex()}"
 
 
 def node():
     return Node("--s3-bucket", BUCKET, log=open(FOLDER / "node.log", "a"))
-
-
-def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()
 
 
 def sink():
@@ -75,24 +51,8 @@ def garage():
     return "%s:%d" % address
 
 
-def fill(server, prefix, count, size):
-    def some(first):
-        connection = http.client.HTTPConnection(server)
-        for number in range(first, count, CONNECTIONS):
-            connection.request("PUT", presigned(server, "PUT", f"{prefix}/{number:07}"), os.urandom(size))
-            answer = connection.getresponse()
-            assert (answer.read(), answer.status) == (b"", 200)
-
-    with ThreadPoolExecutor(CONNECTIONS) as pool:
-        list(pool.map(some, range(CONNECTIONS)))
-
-
 def wrk(server, script, *arguments):
-    os.sync()
-    load = ["wrk", "-t2", f"-c{CONNECTIONS}", f"-d{SECONDS}", "--timeout", "30s", "-s", SCRIPTS / script]
-    said = subprocess.check_output([*load, f"http://{server}", "--", *arguments], text=True)
-    assert "Non-2xx" not in said and "Socket errors" not in said, said
-    return float(re.search(r"Requests/sec: *(\S+)", said)[1])
+    return rate([start_wrk(server, 2, CONNECTIONS, SECONDS, script, *arguments)])
 
 
 def put(server, turn):

@@ -1,0 +1,88 @@
+"""Measures strong buckets: three nodes of the release binary beside four servers of MinIO, in turn.
+
+Needs wrk, `minio` and `cargo build --release --features jemalloc`. Both clusters have their default settings, answer a
+write when it survives the loss of a disk, and are linearizable. The load is spread over all servers of a cluster. A
+missed goal is only a figure; a failed request is an error.
+"""
+
+import argparse
+import atexit
+import os
+import subprocess
+import sys
+from statistics import median
+
+from botocore.exceptions import BotoCoreError, ClientError
+from load import BUCKET, fill, presigned, rate, start_wrk
+from nodes import FOLDER, KEY, SECRET, Node, client, eventually, network
+
+SIZE, SECONDS = 4096, 4
+# It is divisible by three and by four.
+CONNECTIONS = 48
+# In a container, MinIO refuses peers with a loopback address. So everything runs in a network namespace with this one.
+HOST = "10.0.0.1"
+
+
+def has_bucket(server):
+    s3 = client(f"http://{server}")
+    try:
+        return s3.list_buckets()["Buckets"] or s3.create_bucket(Bucket=BUCKET)
+    except (BotoCoreError, ClientError):
+        return False
+
+
+def minio():
+    servers = [f"{HOST}:{port}" for port in range(9001, 9005)]
+    drives = [f"http://{server}{FOLDER}/minio{number}" for number, server in enumerate(servers)]
+    # MinIO refuses drives on the system's disk unless it runs in CI.
+    environment = os.environ | {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET, "MINIO_BROWSER": "off", "CI": "true"}
+    for server in servers:
+        command = ["minio", "server", "--quiet", "--address", server, *drives]
+        atexit.register(subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).kill)
+    return servers
+
+
+def nodes():
+    eventually(lambda: len(network()[0].ask("GET", "/status")["epoch"]["voters"]) == 3)
+    return [node.authority for node in network()]
+
+
+def spread(servers, script, arguments):
+    return rate([start_wrk(server, 1, CONNECTIONS // len(servers), SECONDS, script, *arguments[server]) for server in servers])
+
+
+def put(servers, turn):
+    """PUT of 4 KiB, requests a second (goal: at least 3)"""
+    for server in servers:
+        paths = (presigned(server, "PUT", f"put/{turn}-{server}-{number}".replace(":", "-")) for number in range(SECONDS * 10_000))
+        (FOLDER / f"{server}-0").write_text("\n".join(paths))
+    return spread(servers, "put.lua", {server: (str(SIZE), f"{turn}-{server.split(':')[1]}", FOLDER / f"{server}-") for server in servers})
+
+
+def get(servers, turn):
+    """GET of 4 KiB, requests a second (goal: at least 5)"""
+    if turn == 0:
+        fill(servers[0], "get", 1000, SIZE)
+    for server in servers:
+        (FOLDER / server).write_text("\n".join(presigned(server, "GET", f"get/{number:07}") for number in range(1000)))
+    return spread(servers, "get.lua", {server: [FOLDER / server] for server in servers})
+
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--pairs", type=int, default=5, help="turns of each cluster")
+parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
+parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
+options = parser.parse_args()
+if not options.isolated:
+    sys.exit(subprocess.call(["unshare", "--map-root-user", "--net", sys.executable, *sys.argv, "--isolated"]))
+subprocess.run(["ip", "-batch", "-"], input=f"link set lo up\naddress add {HOST}/32 dev lo\n", text=True, check=True)
+Node.binary = options.binary
+clusters = {"MinIO": minio(), "nodes": nodes()}
+for servers in clusters.values():
+    eventually(lambda: all(map(has_bucket, servers)))
+for row in get, put:
+    turns = [{name: row(servers, turn) for name, servers in clusters.items()} for turn in range(options.pairs)]
+    print(row.__doc__)
+    for name in clusters:
+        ratio = median(turn[name] / turn["MinIO"] for turn in turns)
+        print(f"  {name}: {median(turn[name] for turn in turns):.0f}, {ratio:.2f} of MinIO", flush=True)

@@ -1,0 +1,64 @@
+"""Puts S3 servers under load, with presigned requests that wrk sends."""
+
+import hashlib
+import hmac
+import http.client
+import os
+import re
+import socket
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import quote
+
+from nodes import KEY, SECRET
+
+BUCKET, CONNECTIONS = "figures", 32
+SCRIPTS = Path(__file__).parents[2] / "benches/src"
+NOW = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+SCOPE = f"{NOW[:8]}/us-east-1/s3/aws4_request"
+QUERY = (
+    f"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={quote(f'{KEY}/{SCOPE}', safe='')}&X-Amz-Date={NOW}"
+    "&X-Amz-Expires=86400&X-Amz-SignedHeaders=host"
+)
+SIGNING_KEY = b"AWS4" + SECRET.encode()
+for step in SCOPE.split("/"):
+    SIGNING_KEY = hmac.digest(SIGNING_KEY, step.encode(), "sha256")
+
+
+def presigned(server, method, key, more=""):
+    """A signed path. boto3 would take minutes for a million."""
+    request = f"{method}\n/{BUCKET}/{key}\n{QUERY}{more}\nhost:{server}\n\nhost\nUNSIGNED-PAYLOAD"
+    said = f"AWS4-HMAC-SHA256\n{NOW}\n{SCOPE}\n{hashlib.sha256(request.encode()).hexdigest()}"
+    return f"/{BUCKET}/{key}?{QUERY}{more}&X-Amz-Signature={hmac.digest(SIGNING_KEY, said.encode(), 'sha256').hex()}"
+
+
+def free_address():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()
+
+
+def fill(server, prefix, count, size):
+    def some(first):
+        connection = http.client.HTTPConnection(server)
+        for number in range(first, count, CONNECTIONS):
+            connection.request("PUT", presigned(server, "PUT", f"{prefix}/{number:07}"), os.urandom(size))
+            answer = connection.getresponse()
+            assert (answer.read(), answer.status) == (b"", 200)
+
+    with ThreadPoolExecutor(CONNECTIONS) as pool:
+        list(pool.map(some, range(CONNECTIONS)))
+
+
+def start_wrk(server, threads, connections, seconds, script, *arguments):
+    os.sync()
+    load = ["wrk", f"-t{threads}", f"-c{connections}", f"-d{seconds}", "--timeout", "30s", "-s", SCRIPTS / script]
+    return subprocess.Popen([*load, f"http://{server}", "--", *arguments], stdout=subprocess.PIPE, text=True)
+
+
+def rate(runs):
+    """Waits for runs of wrk, and returns their requests a second together. No request may fail."""
+    reports = [run.communicate()[0] for run in runs]
+    assert all("Requests/sec" in said and "Non-2xx" not in said and "Socket errors" not in said for said in reports), reports
+    return sum(float(re.search(r"Requests/sec: *(\S+)", said)[1]) for said in reports)
