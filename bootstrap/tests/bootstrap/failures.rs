@@ -2,6 +2,7 @@
 
 use std::process::Output;
 
+use gossip_cdn_protocol::wire::VERSION;
 use serde_json::{Value, json};
 
 use crate::process::{Answer, Bootstrap, Node, run};
@@ -31,7 +32,7 @@ fn a_message_of_another_cluster_or_version_is_refused_as_that_whatever_its_body(
         unknown["b"] = body;
         let answer = bootstrap.join(&unknown);
         assert_eq!(refused(&answer, &bootstrap), (426, "version".to_owned()));
-        assert_eq!(answer.header("upgrade"), "gossip-cdn/2");
+        assert_eq!(answer.header("upgrade"), format!("gossip-cdn/{VERSION}"));
     }
 }
 
