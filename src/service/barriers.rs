@@ -7,7 +7,7 @@
 //!    presigned URLs are credentials, and every client of an open node counts as having some.
 //! 2. A read without credentials is answered at once. Only if it finds nothing, or is refused, does it try a barrier
 //!    and look again. So the public link of a new object opens at every node, and still opens in a minority.
-//! 3. A request passes one barrier, however many records it reads. Only a list may need more ([`Barriers::list`]).
+//! 3. A request passes one barrier, however many records it reads. Only a list may need more (`Barriers::list`).
 //! 4. Loose blobs, eventual buckets and the buckets of other owners are read without a barrier.
 
 use std::time::Duration;
