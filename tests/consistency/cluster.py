@@ -32,10 +32,16 @@ def wait_until(what, probe):
     return result
 
 
+def program(path):
+    if not os.access(path, os.X_OK):
+        raise argparse.ArgumentTypeError(f"{path} is not a program; build it with cargo, or name another one")
+    return path
+
+
 def argument_parser(description, build):
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     default = f"{os.environ['TARGET']}/{build}/gossip-cdn"
-    parser.add_argument("--binary", default=default, help=f"the node (default: the {build} build)")
+    parser.add_argument("--binary", type=program, default=default, help=f"the node (default: the {build} build)")
     return parser
 
 
