@@ -46,7 +46,7 @@ export function messagesView(place) {
     const answer = await read(`/messages?limit=${before - from}${from > 0 ? `&after=${from}.${me}` : ''}`);
     first = from;
     earlier.hidden = from === 0;
-    // Conditional writes have places too, but the node does not show them.
+    // Internal messages of earlier releases have places too, but the node does not show them.
     return answer.messages.length ? answer.messages : page(from, Math.min(2 * size, 1000));
   }
 

@@ -98,7 +98,8 @@ pub struct LiveVersion {
     pub stamp: String,
     /// When the version was written.
     pub created: String,
-    /// The id of the node that wrote the version. Conditional writes have a special id that starts with `ffffffff`.
+    /// The id of the node that wrote the version. Conditional writes and writes to strong buckets have a special id that
+    /// starts with `fffffff`.
     pub origin: String,
     /// Whether the version is a deletion marker. If so, the content fields are null.
     pub deleted: bool,

@@ -80,7 +80,7 @@ pub enum Error {
     Undecided,
     /// No other node took the bytes of a write, so it was not made.
     NoSecondCopy,
-    /// A write in an eventual bucket is durable on this node only, although another node would keep it.
+    /// A write in an eventual bucket, or at an only voter, is durable here only, although another node would keep it.
     Unreplicated,
     /// The other nodes have no room for a write.
     NetworkFull,
