@@ -357,9 +357,9 @@ impl Ordered {
         }
     }
 
-    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it.
-    pub fn wish(&mut self, next: Epoch) {
-        self.wish = Some(next).filter(|next| self.epoch.may_become(next));
+    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it. `None` withdraws a wish.
+    pub fn wish(&mut self, next: Option<Epoch>) {
+        self.wish = next.filter(|next| self.epoch.may_become(next));
     }
 
     /// Another node says that a slot is decided, in a page of history or in a rumor.

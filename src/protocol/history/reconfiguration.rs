@@ -18,7 +18,8 @@
 //!    than half of each epoch's voters fail.
 //! 2. A sealed epoch stays sealed, although more messages may be delivered in it. Sealing the next epoch copies these
 //!    messages to a quorum of that epoch.
-//! 3. The failure detector never changes what counts as a quorum. It only determines which epoch is proposed next.
+//! 3. The failure detector never changes what counts as a quorum. It only determines which epoch is proposed next:
+//!    never one whose majority is known to be dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -68,6 +69,8 @@ pub(super) struct Reconfiguration {
     sealing: Option<Sealing>,
     /// The last epoch known to be sealed.
     sealed: u64,
+    /// The voters whose answers have sealed it, or have come since.
+    sealers: BTreeSet<NodeId>,
 }
 
 impl Reconfiguration {
@@ -130,6 +133,11 @@ impl Reconfiguration {
         self.sealed >= epoch.number
     }
 
+    /// Whether that epoch was sealed by a majority of the `next` one, which therefore was running a moment ago.
+    pub(super) fn is_sealed_for(&self, epoch: &Epoch, next: &Epoch) -> bool {
+        self.is_sealed(epoch) && next.is_majority(&self.sealers)
+    }
+
     /// Whether to ask the voters of that epoch now what they have.
     pub(super) fn asks(&mut self, epoch: &Epoch, now: Instant) -> bool {
         let sealing = match &mut self.sealing {
@@ -157,8 +165,7 @@ impl Reconfiguration {
         let Some(all) = &sealing.all else { return };
         let having = sealing.answers.iter().filter(|(_, holdings)| has_all(holdings, all)).map(|(node, _)| *node).collect();
         if epoch.is_majority(&having) {
-            self.sealed = epoch.number;
-            self.sealing = None;
+            (self.sealed, self.sealers) = (epoch.number, having);
         }
     }
 
@@ -170,7 +177,7 @@ impl Reconfiguration {
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
         assert!(self.candidates.len() <= MAX_CANDIDATES, "the number of candidates must not exceed MAX_CANDIDATES");
-        assert!(self.sealing.as_ref().is_none_or(|sealing| sealing.epoch > self.sealed), "an epoch must not be sealed twice");
+        assert!(self.sealing.as_ref().is_none_or(|sealing| sealing.epoch >= self.sealed), "epochs must be sealed in order");
     }
 }
 

@@ -179,7 +179,7 @@ pub enum Effect {
     Delivered(Place),
     /// This node belongs to that history now.
     Joined(Founding),
-    /// That node belongs to another history, and neither history yields.
+    /// That node belongs to another history, and this node stays in its own. The other node may still come over.
     Apart(NodeId, Founding),
     /// This node found a fork, or learned more about one.
     Forked(Fork),
@@ -531,9 +531,7 @@ impl Replica {
         let now = world.now.instant;
         self.with_causal(world, out, Causal::on_deadline);
         let mut effects = Vec::new();
-        let is_there = |voter: &NodeId| *voter == self.me || world.network.is_live(*voter);
-        let epoch = self.causal.epoch();
-        if !epoch.is_majority(&epoch.voters.iter().copied().filter(is_there).collect()) {
+        if !self.sees_majority_of(self.causal.epoch(), world.network) {
             self.ordered.on_minority();
         }
         if self.ordered.deadline().is_some_and(|at| at <= now) {

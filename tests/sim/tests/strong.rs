@@ -202,6 +202,20 @@ fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
 }
 
 #[test]
+fn a_node_that_wants_no_vote_keeps_it_while_the_majority_needs_it() {
+    let mut world = network(Retention::default());
+    world.give_up_vote(2);
+    (1..3).for_each(|host| world.crash(host, Unsynced::KeepAll));
+    world.start(2);
+    world.run_for(40 * SECOND);
+    put(&mut world, 0, 0, 1);
+    assert_eq!(world.voters(0), 3);
+    world.start(1);
+    world.run_for(20 * SECOND);
+    assert_eq!(world.voters(0), 2);
+}
+
+#[test]
 fn lone_nodes_that_meet_keep_what_each_has_written() {
     let mut world = World::calm(1, false);
     world.stand_alone();

@@ -3,7 +3,8 @@
 
 use rand::RngExt;
 
-use super::{Effect, HistoryPurpose, Replica, Then, World};
+use super::{Effect, HistoryPurpose, Network, Replica, Then, World};
+use crate::history::epoch::Epoch;
 use crate::history::reconfiguration::{ASKING, LOOKING, SEEKING};
 use crate::history::rpc::{Ask, Holdings};
 use crate::model::ids::NodeId;
@@ -16,15 +17,19 @@ impl Replica {
         Holdings { epoch, slot, delivered: self.causal.delivered().clone(), kept: self.causal.kept().collect() }
     }
 
+    /// Whether a majority of that epoch's voters is not known to be dead.
+    pub(super) fn sees_majority_of(&self, epoch: &Epoch, network: &dyn Network) -> bool {
+        2 * epoch.voters.iter().filter(|voter| **voter == self.me || network.is_live(**voter)).count() > epoch.voters.len()
+    }
+
     /// Called when this node is about to stop. If the number of voters is even, it gives up its vote: any majority
     /// without it is also a majority of the others alone, and of two voters the other one can go on. If the number is
     /// odd, it keeps its vote: without it, the others would need as many votes as before, and could not count on this
     /// node when it comes back.
     pub fn retire(&mut self, world: &World<'_>) {
         let epoch = self.causal.epoch();
-        let is_live = |voter: &&NodeId| **voter == self.me || world.network.is_live(**voter);
-        let live = epoch.voters.iter().filter(is_live).copied().collect();
-        if epoch.voters.contains(&self.me) && epoch.voters.len().is_multiple_of(2) && epoch.is_majority(&live) && !self.is_silent() {
+        let is_even = epoch.voters.len().is_multiple_of(2);
+        if epoch.voters.contains(&self.me) && is_even && self.sees_majority_of(epoch, world.network) && !self.is_silent() {
             (self.retires, self.seek_at) = (Some(epoch.number), world.now.instant);
         }
     }
@@ -83,12 +88,15 @@ impl Replica {
             return;
         }
         let next = if retires { Some(epoch.without(self.me)) } else { self.reconfiguration.wanted(&epoch, now) };
-        let Some(next) = next else { return };
+        // A voter that resigns while another one is down would leave the rest without a majority.
+        let Some(next) = next.filter(|next| self.sees_majority_of(next, world.network)) else { return self.ordered.wish(None) };
         if !retires && self.ordered.coordinator().is_some_and(|node| node != self.me && stays(node)) {
             return;
         }
-        if self.reconfiguration.is_sealed(&epoch) || is_planted(Bug::UnsealedEpoch) {
-            self.ordered.wish(next);
+        // It takes seconds to notice that a voter is down, so those that will remain must have answered.
+        let is_sealed = if retires { self.reconfiguration.is_sealed_for(&epoch, &next) } else { self.reconfiguration.is_sealed(&epoch) };
+        if is_sealed || is_planted(Bug::UnsealedEpoch) {
+            self.ordered.wish(Some(next));
         } else if self.reconfiguration.asks(&epoch, now) {
             self.persist(vec![], Then::Holdings(None, self.holdings()), out);
             for voter in epoch.others(self.me) {

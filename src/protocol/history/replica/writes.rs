@@ -159,8 +159,7 @@ impl Replica {
     pub(crate) fn on_writes(&mut self, world: &mut World<'_>, has_writes: bool, is_full: bool, out: &mut Vec<Effect>) {
         let now = world.now.instant;
         self.progress.rivals.retain(|_, met| now.since(*met) < RIVALRY);
-        let voters = &self.ordered.epoch().voters;
-        self.progress.sees_majority = 2 * voters.iter().filter(|id| **id == self.me || world.network.is_live(**id)).count() > voters.len();
+        self.progress.sees_majority = self.sees_majority_of(self.voters(), world.network);
         let has_thawed = self.progress.frozen_until.take_if(|until| *until <= now).is_some();
         if std::mem::replace(&mut self.progress.is_full, is_full) != is_full || has_thawed {
             self.update_candidacy(world, out);

@@ -37,6 +37,11 @@ impl World {
         self.is_standalone = true;
     }
 
+    /// From its next start on, a host wants no vote.
+    pub fn give_up_vote(&mut self, host: usize) {
+        self.hosts[host].votes = false;
+    }
+
     /// Runs a seed from its beginning to its end.
     pub(crate) fn swarm_strong(&mut self) {
         let seconds = self.settings.seconds;
