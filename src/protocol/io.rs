@@ -611,7 +611,7 @@ pub enum Event {
     Delivered(Place),
     /// This node belongs to that history now.
     HistoryJoined(Founding),
-    /// That node belongs to another history, and neither history yields.
+    /// That node belongs to another history, and the two have not become one by themselves.
     HistoriesApart(NodeId, Founding),
     /// This node found that another one has another batch in a slot, or learned more about it.
     HistoryForked(Fork),

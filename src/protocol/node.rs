@@ -15,6 +15,7 @@
 //! 5. The node's ordered messages are sent while the disk is still writing them. If a crash loses these messages, their
 //!    ids are not reused.
 
+mod apart;
 mod commands;
 mod guests;
 mod history;

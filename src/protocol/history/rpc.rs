@@ -4,6 +4,7 @@
 
 mod parts;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 pub use parts::Part;
@@ -205,13 +206,19 @@ impl Head {
     /// Whether the nodes of this history leave it for that one without an operator's command. They do if they lose
     /// nothing by it: the records travel by reconciliation. Of two histories, the same one yields on both sides.
     pub fn yields_to(&self, other: &Self) -> bool {
-        let weight = |head: &Self| if head.young { 0 } else { 2 - u8::from(head.lone && head.mute) };
-        weight(self) < 2 && (weight(self), other.founding.id) < (weight(other), self.founding.id)
+        self.weight() < 2 && (self.weight(), other.founding.id) < (other.weight(), self.founding.id)
     }
 
-    /// Whether this history goes on ordering writes, if neither of the two yields.
+    /// Whether this history goes on ordering writes while the other one exists. Of two active histories exactly one
+    /// does, and never one that yields, because its nodes may be unable to leave it.
     pub fn outranks(&self, other: &Self) -> bool {
-        self.active && (false, self.lone, self.founding.id) < (!other.active, other.lone, other.founding.id)
+        let rank = |head: &Self| (head.active, head.weight(), !head.lone, Reverse(head.founding.id));
+        self.active && rank(self) > rank(other)
+    }
+
+    /// What leaving the history would lose: nothing (0), its founder's log (1), or what others rely on (2).
+    fn weight(&self) -> u8 {
+        if self.young { 0 } else { 2 - u8::from(self.lone && self.mute) }
     }
 }
 

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::history::disk::{Founding, HistoryChange};
+use crate::history::disk::HistoryChange;
 use crate::history::message::{Channel, INTERNAL_MEDIA_TYPE, MessageId};
 use crate::history::replica::{Effect, HistoryPurpose, Replica, World};
 use crate::history::rpc::{Ask, Head, HistoryAnswer, HistoryCall};
@@ -19,6 +19,7 @@ use crate::model::calls::{ClientCall, PeerCall, PersistId};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, Now};
+use crate::node::apart::OtherHistories;
 use crate::node::{After, Node, Purpose};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -32,10 +33,6 @@ const RETIREMENT: Duration = Duration::from_secs(3);
 const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 /// Most messages of clients that are held until the node has joined a history, which takes moments.
 const MAX_HELD: usize = 256;
-/// Most other histories that a node remembers, to adopt one later.
-const MAX_APART: usize = 16;
-/// For how long a node reports another history after it met a node of it.
-const MET: Duration = Duration::from_secs(120);
 
 /// A client that waits for its message.
 #[derive(Debug, Clone, Copy)]
@@ -68,8 +65,7 @@ pub(super) struct HistoryClients {
     adopting: Option<ClientCall>,
     /// The client that waits until this node has given up its vote, and until when it waits.
     retiring: Option<(ClientCall, Instant)>,
-    /// Other histories, and when this node last met a node of each.
-    apart: BTreeMap<uuid::Uuid, (Founding, Instant)>,
+    apart: OtherHistories,
     heard: Instant,
 }
 
@@ -195,16 +191,13 @@ impl<S: Store> Node<S> {
                 self.writes.on_joined(now.instant);
                 self.on_history_replaced(out);
                 out.push(Output::Event(Event::HistoryJoined(founding)));
-                self.history_clients.apart.remove(&founding.id);
+                self.history_clients.apart.forget(founding.id);
                 let adopting = self.history_clients.adopting.take();
                 out.extend(adopting.map(|call| Output::Reply(call, Reply::AdoptHistory(Ok(founding)))));
             }
             Effect::Forked(fork) => out.push(Output::Event(Event::HistoryForked(fork))),
             Effect::Apart(node, founding) => {
-                let apart = &mut self.history_clients.apart;
-                if (apart.len() < MAX_APART || apart.contains_key(&founding.id))
-                    && apart.insert(founding.id, (founding, now.instant)).is_none()
-                {
+                if self.history_clients.apart.on_met(founding, self.history.is_superseded(), now.instant) {
                     out.push(Output::Event(Event::HistoriesApart(node, founding)));
                 }
             }
@@ -285,7 +278,7 @@ impl<S: Store> Node<S> {
             AdoptError::Current
         } else if self.history.has_left(id) {
             AdoptError::Left
-        } else if let Some(founding) = self.history_clients.apart.get(&id).map(|(founding, _)| *founding) {
+        } else if let Some(founding) = self.history_clients.apart.find(id) {
             self.history_clients.adopting = Some(call);
             return self.with_history(now, out, |replica, _, out| replica.adopt(founding, out));
         } else {
@@ -428,7 +421,7 @@ impl<S: Store> Node<S> {
         let history = &self.history;
         HistoryStatus {
             founding: history.founding(),
-            apart: self.history_clients.apart.values().filter(|(_, met)| now.instant < *met + MET).map(|(founding, _)| *founding).collect(),
+            apart: self.history_clients.apart.reported(now.instant),
             forks: history.forks(&self.membership),
             epoch: history.epoch().clone(),
             coordinator: history.coordinator(),

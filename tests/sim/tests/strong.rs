@@ -201,6 +201,32 @@ fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
     assert_lists(&mut world, 0, [Some(1), None, None]);
 }
 
+/// The copy's history holds no message, so it should yield. But the copy cannot return to the history that it has left.
+#[test]
+fn a_history_that_should_yield_and_cannot_stops_and_can_be_adopted() {
+    for seed in 1..=6 {
+        let mut world = World::calm(seed, false);
+        world.founds(0);
+        newcomer(&mut world);
+        write(&mut world, 0, STRONG[0].make());
+        world.say(0, Channel::Ordered, None);
+        world.run_for(SECOND);
+        let copy = world.copy_disk(0, Again::Restored);
+        let cut = world.split([copy]);
+        world.start(copy);
+        put(&mut world, copy, 0, 1);
+        recover(&mut world, copy);
+        world.mend(cut);
+        world.run_for(40 * SECOND);
+        assert_eq!(world.write_and_wait(copy, STRONG[0].put(1, 2)), Some(Err(WriteError::Unavailable(Unavailable::Superseded))));
+        put(&mut world, 0, 1, 3);
+        let call = world.ask(0, Command::AdoptHistory(world.founding(copy).unwrap().id)).unwrap();
+        assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptHistory(Ok(_)))));
+        world.run_for(10 * SECOND);
+        assert_lists(&mut world, copy, [Some(1), Some(3), None]);
+    }
+}
+
 #[test]
 fn a_node_that_wants_no_vote_keeps_it_while_the_majority_needs_it() {
     let mut world = network(Retention::default());

@@ -104,33 +104,34 @@ impl Replica {
         if ours.founding == head.founding {
             return;
         }
-        if head.founding.succeeds(&ours.founding) {
-            if world.network.trusts(from) && !self.has_left(head.founding.id) && !is_planted(Bug::TimelineUnfenced) {
-                self.join(head.founding, out);
-            }
-            return;
-        }
-        let epoch = ours.founding.epoch();
-        if ours.founding.succeeds(&head.founding) || head.yields_to(&ours) {
+        let is_trusted = world.network.trusts(from);
+        let (follows, is_outranked) = if head.founding.succeeds(&ours.founding) {
+            let is_fenced = is_trusted && !is_planted(Bug::TimelineUnfenced);
+            (is_fenced, is_fenced)
+        } else if ours.founding.succeeds(&head.founding) || head.yields_to(&ours) {
             self.gone_over.remove(&from);
-            return;
-        }
-        if epoch.voters.contains(&from) {
-            self.gone_over.insert(from);
-        }
-        // Too few are left there to go on, and this node knows of no message of theirs.
-        let is_abandoned = self.ordered.epoch().number == 1 && self.is_mute() && epoch.is_majority(&self.gone_over);
-        // A guest could invent a history in which it votes alone.
-        let yields = ours.yields_to(&head) && !head.unsure && (ours.young || world.network.trusts(from));
+            (false, false)
+        } else {
+            // A guest could invent a history in which it votes alone.
+            let yields = ours.yields_to(&head) && !head.unsure && (ours.young || is_trusted);
+            (self.is_abandoned_with(from, ours.founding) || yields, is_trusted && head.outranks(&ours))
+        };
         // If this node has left the other history before, it has used its numbers there, and others may have delivered
         // the messages that have them.
-        if (is_abandoned || yields) && !self.has_left(head.founding.id) {
-            self.join(head.founding, out);
-        } else if !head.unsure {
-            if head.outranks(&ours) && world.network.trusts(from) {
-                self.progress.on_rival(from, world.now.instant);
-            }
-            out.push(Effect::Apart(from, head.founding));
+        if follows && !self.has_left(head.founding.id) {
+            return self.join(head.founding, out);
         }
+        if is_outranked {
+            self.progress.on_rival(from, world.now.instant);
+        }
+        out.push(Effect::Apart(from, head.founding));
+    }
+
+    /// Notes that `node` belongs to another history. Returns whether too few of the first voters are left to go on,
+    /// and this node knows of no message of theirs.
+    fn is_abandoned_with(&mut self, node: NodeId, ours: Founding) -> bool {
+        let epoch = ours.epoch();
+        self.gone_over.extend(epoch.voters.contains(&node).then_some(node));
+        self.ordered.epoch().number == 1 && self.is_mute() && epoch.is_majority(&self.gone_over)
     }
 }
