@@ -8,11 +8,11 @@
 //! 1. A peer is **eligible** if it is trusted, and alive or suspect. It must not have announced that it is being
 //!    drained or is out of space. With a replication factor of one, no peer is eligible.
 //! 2. The wait succeeds when a trusted peer sends an ack, or as soon as no peer is eligible. If the only eligible peer
-//!    is suspected of having failed, the client waits until that peer sends an ack or is declared dead. An untrusted
-//!    peer cannot delay the client, because it is never eligible. It cannot fake a second copy either, because its acks
-//!    are ignored.
-//! 3. The wait fails when it times out, when the node stops, or when `MAX_WAITING` clients are already waiting. The
-//!    write is not rolled back: it stays on this node and is still replicated in the background.
+//!    is suspected of having failed, the client waits until that peer sends an ack, is declared dead, or is still
+//!    silent at the timeout. An untrusted peer cannot delay the client, because it is never eligible. It cannot fake a
+//!    second copy either, because its acks are ignored.
+//! 3. The wait fails when it times out although a peer answers, when the node stops, or when `MAX_WAITING` clients are
+//!    already waiting. The write is not rolled back: it stays on this node and is still replicated in the background.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -115,7 +115,9 @@ impl Placement {
             let eligible = self.eligible_peers(cx.members, size);
             if eligible.is_empty() || until <= cx.now.instant {
                 self.second_copies.0.remove(&call);
-                cx.output(reply(call, eligible.is_empty().then_some(1)));
+                // A node that loses all its peers at once doubts itself, and is slow to declare them dead.
+                let is_alone = !eligible.iter().any(|peer| cx.members.is_probed(*peer));
+                cx.output(reply(call, is_alone.then_some(1)));
                 continue;
             }
             let key = cx.records.key(ack.id);

@@ -14,14 +14,12 @@ fn await_voters(nodes: &[Node], count: usize) {
     eventually("the voters are known", || nodes.iter().all(is_settled));
 }
 
-/// Writes an object, and repeats that while the node is unavailable, or waits for a copy from nodes that it has not
-/// declared dead yet.
+/// Writes an object, and repeats that while the node is unavailable.
 fn write(node: &Node, path: &str, bytes: &[u8]) {
     eventually("the write is acknowledged", || {
         let answer = node.write(path, bytes);
-        let must_repeat = answer.status == 503 || answer.text().contains("problem:unreplicated");
-        assert!(must_repeat || matches!(answer.status, 200 | 201), "{path}: {}", answer.text());
-        !must_repeat
+        assert!(matches!(answer.status, 200 | 201 | 503), "{path}: {}", answer.text());
+        answer.status != 503
     });
 }
 

@@ -94,6 +94,17 @@ fn the_wait_for_the_only_peer_ends_when_it_is_declared_dead_and_not_before() {
 }
 
 #[test]
+fn a_node_that_loses_all_its_peers_at_once_goes_on_with_one_copy() {
+    for (nodes, delay) in [(3, 0), (3, 5), (5, 0), (5, 10)] {
+        let mut world = network(nodes, 3);
+        (1..nodes).for_each(|host| world.crash(host, Unsynced::KeepAll));
+        world.run_for(seconds(delay));
+        let call = upload(&mut world, Wish::put(Some(blob(1)), 1, 1000));
+        replicated(&mut world, call, 1);
+    }
+}
+
+#[test]
 fn the_wait_fails_if_a_live_peer_gets_no_copy_and_a_larger_payload_gets_more_time() {
     for (size, timeout) in [(1000, 20), (10 << 20, 30)] {
         let mut world = network(2, 0);
