@@ -9,6 +9,7 @@ use std::{fmt, io};
 
 use gossip_cdn_protocol::history::message::MAX_BODY;
 use gossip_cdn_protocol::io::{NoHolder, Unavailable, WriteError};
+use gossip_cdn_protocol::model::condition::Rejection;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE};
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
@@ -373,33 +374,41 @@ impl From<Stopped> for Error {
     }
 }
 
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        let bad = |kind, detail: &str| Self::Invalid(kind, detail.to_owned());
+        match rejection {
+            Rejection::Unexpected(winner) => Self::Precondition(winner),
+            Rejection::Unknown => Self::UnknownBlob,
+            Rejection::Deleted(version) => Self::Deleted(version),
+            Rejection::NoSuchVersion => Self::UnknownVersion,
+            Rejection::Exists => Denial::Exists.into(),
+            Rejection::NoBucket => Self::UnknownBucket,
+            Rejection::BucketNotEmpty => Self::BucketNotEmpty,
+            Rejection::NoRoom => Self::NetworkFull,
+            Rejection::StampsExhausted => {
+                bad("stamps-exhausted", "This blob has reached the highest possible version timestamp; upload it under another id.")
+            }
+            Rejection::HistoryTooLong => bad(
+                "history-too-long",
+                "This blob has been written by more nodes than its vector clock can track; upload it under another id.",
+            ),
+        }
+    }
+}
+
 impl From<WriteError> for Error {
     fn from(error: WriteError) -> Self {
-        let bad = |kind, detail: &str| Self::Invalid(kind, detail.to_owned());
         match error {
-            WriteError::Unexpected(winner) => Self::Precondition(winner),
-            WriteError::Unknown => Self::UnknownBlob,
-            WriteError::Deleted(version) => Self::Deleted(version),
-            WriteError::NoSuchVersion => Self::UnknownVersion,
+            WriteError::Rejected(rejection) => rejection.into(),
             WriteError::NoPlace(why) => Self::NoPlace(why),
             WriteError::NotHere(_) => Self::NoHolder,
             WriteError::Object(error) => Self::Object(error),
-            WriteError::Exists => Denial::Exists.into(),
-            WriteError::NoBucket => Self::UnknownBucket,
-            WriteError::BucketNotEmpty => Self::BucketNotEmpty,
             WriteError::NoRoom => Self::NetworkFull,
             WriteError::NoSecondCopy => Self::NoSecondCopy,
             WriteError::Unavailable(why) => Self::Unavailable(why),
             WriteError::Undecided => Self::Undecided,
             WriteError::Busy => Self::Busy(1, "Too many writes are waiting for the disk; try again later.".to_owned()),
-            WriteError::StampsExhausted => {
-                bad("stamps-exhausted", "This blob has reached the highest possible version timestamp; upload it under another id.")
-            }
-            WriteError::HistoryTooLong => bad(
-                "history-too-long",
-                "This blob has been written by more nodes than its vector clock can track; upload it \
-                    under another id.",
-            ),
             WriteError::OtherOwner => {
                 Self::OtherOwner("This GUID belongs to another owner, and only that owner's nodes can replace or delete it.")
             }

@@ -63,20 +63,9 @@ pub struct Written {
 /// Why a write failed. It has changed nothing, unless the variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteError {
-    /// A precondition does not hold. This is the winner's payload, if it has one.
-    Unexpected(Option<ContentHash>),
-    /// The blob to delete or restore was never written.
-    Unknown,
-    /// The blob to delete is deleted already, by that version.
-    Deleted(VersionId),
-    /// The version to restore is not live, or is a tombstone.
-    NoSuchVersion,
-    /// The write would replace another payload, and may only create one.
-    Exists,
-    /// The write is to a strong bucket that has no live settings.
-    NoBucket,
-    /// The bucket has objects.
-    BucketNotEmpty,
+    /// The state of the blob or its bucket forbids the write. If the write is ordered, the log may have recorded that,
+    /// so that every later attempt of the same name gets this answer too.
+    Rejected(Rejection),
     /// The bytes of the version to restore are not here yet. If the node wrote the version again now, perhaps no node
     /// would keep them.
     NotHere(ContentHash),
@@ -84,7 +73,7 @@ pub enum WriteError {
     Object(ObjectError),
     /// The network has no place for the payload.
     NoPlace(NoPlace),
-    /// No other node has room for a second copy, or the disks of a majority of the voters are full.
+    /// No other node has room for a second copy.
     NoRoom,
     /// No other node took the bytes in time.
     NoSecondCopy,
@@ -96,11 +85,6 @@ pub enum WriteError {
     Unavailable(Unavailable),
     /// The write was submitted for ordering, but this node has not seen it decided. It may still take effect.
     Undecided,
-    /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
-    StampsExhausted,
-    /// So many nodes wrote this blob that other nodes would reject a record that names them all
-    /// ([`crate::model::record::MAX_BYTES`]).
-    HistoryTooLong,
     /// The node is giving up its key, because another node has it too. It does not have a new one yet.
     KeyTaken,
     /// The disk failed.
@@ -109,18 +93,7 @@ pub enum WriteError {
 
 impl From<Rejection> for WriteError {
     fn from(rejection: Rejection) -> Self {
-        match rejection {
-            Rejection::Unexpected(winner) => Self::Unexpected(winner),
-            Rejection::Unknown => Self::Unknown,
-            Rejection::Deleted(version) => Self::Deleted(version),
-            Rejection::NoSuchVersion => Self::NoSuchVersion,
-            Rejection::Exists => Self::Exists,
-            Rejection::NoBucket => Self::NoBucket,
-            Rejection::BucketNotEmpty => Self::BucketNotEmpty,
-            Rejection::NoRoom => Self::NoRoom,
-            Rejection::StampsExhausted => Self::StampsExhausted,
-            Rejection::HistoryTooLong => Self::HistoryTooLong,
-        }
+        Self::Rejected(rejection)
     }
 }
 

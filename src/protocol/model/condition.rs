@@ -2,6 +2,8 @@
 //!
 //! Preconditions are data, so that they can travel to the coordinator, which judges ordered writes.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::model::ids::{BlobId, ContentHash};
@@ -20,6 +22,17 @@ pub enum Change {
     Delete,
     /// Write the content of that live version again, over all others.
     Restore(VersionId),
+}
+
+/// The text tells changes apart, and is part of the names of requests.
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Put(payload) => write!(f, "put {}", payload.hash),
+            Self::Delete => f.write_str("delete"),
+            Self::Restore(version) => write!(f, "restore {version}"),
+        }
+    }
 }
 
 /// An entity tag. Each API has its own.
@@ -89,9 +102,9 @@ pub enum Rejection {
     BucketNotEmpty,
     /// The disks of a majority of the voters are at their reserve.
     NoRoom,
-    /// No stamp is left for another version.
+    /// A version of this blob has the last stamp before the year 10000, so no write can follow it.
     StampsExhausted,
-    /// The new record would be too large.
+    /// So many nodes wrote this blob that its record would exceed [`crate::model::record::MAX_BYTES`].
     HistoryTooLong,
 }
 

@@ -5,7 +5,7 @@
 use crate::io::{Command, Outbox, Output, Persist, RecordChange, Reply, Status, Write, WriteError, Written};
 use crate::model::admission::NotAdmitted;
 use crate::model::calls::{ClientCall, PersistId};
-use crate::model::condition::Change;
+use crate::model::condition::{Change, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::BlobId;
 use crate::model::item::RecordKey;
@@ -101,7 +101,7 @@ impl<S: Store> Node<S> {
         if let Some((owner, bucket)) = key.blob.owner().zip(write.condition.empty_bucket())
             && self.records.store().has_objects(owner, bucket)?
         {
-            return Ok(Err(WriteError::BucketNotEmpty));
+            return Ok(Err(Rejection::BucketNotEmpty.into()));
         }
         let me = self.id();
         Ok(new_content(&self.records, key, &write.change, before)?.and_then(|content| {

@@ -25,7 +25,7 @@ use super::{Context, Effect};
 use crate::history::outcome::{Outcomes, Pin, RequestId, Verdict};
 use crate::io::{Outbox, Output, Reply, Unavailable, Write, WriteError, Written};
 use crate::model::calls::ClientCall;
-use crate::model::condition::{Change, Precondition};
+use crate::model::condition::{Change, Precondition, Rejection};
 use crate::model::error::StoreError;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::member::MemberState;
@@ -118,12 +118,7 @@ impl Client {
 
 /// The name of a client's request. It covers the change, so a name that comes again with other bytes is another request.
 fn name_of(name: &str, change: &Change) -> Uuid {
-    let request = match change {
-        Change::Put(payload) => format!("put {} {name}", payload.hash),
-        Change::Delete => format!("delete {name}"),
-        Change::Restore(version) => format!("restore {version} {name}"),
-    };
-    Uuid::from_bytes(ContentHash::of(request.as_bytes()).tag())
+    Uuid::from_bytes(ContentHash::of(format!("{change} {name}").as_bytes()).tag())
 }
 
 impl RequestId {
@@ -171,7 +166,9 @@ impl Origin {
         let content = match (new_content(cx.records, key, &write.change, &before)?, cx.history.tail().outcome_of(id)) {
             (Ok(content), _) => content,
             // An earlier attempt has restored the version, and so replaced it.
-            (Err(WriteError::NoSuchVersion), Some(_)) => before.winner().map_or(Content::Tombstone, |winner| winner.content.clone()),
+            (Err(WriteError::Rejected(Rejection::NoSuchVersion)), Some(_)) => {
+                before.winner().map_or(Content::Tombstone, |winner| winner.content.clone())
+            }
             (Err(error), _) => return Ok(Err(error)),
         };
         let request = WriteRequest { id, origin: cx.me(), period: 0, content, condition, bucket, seen: vec![], seal: None };
@@ -287,7 +284,7 @@ impl Origin {
             let bytes = client.bytes().map(|payload| (payload.hash, payload.size));
             let is_bare = cx.history.is_only_voter() && bytes.is_none_or(|(hash, size)| second_node::is_needless(cx, hash, size));
             if client.request.weight() + 256 > MAX_REQUEST_BYTES {
-                self.fail(cx, queue, call, WriteError::HistoryTooLong);
+                self.fail(cx, queue, call, Rejection::HistoryTooLong.into());
             } else if let Some((hash, size)) = bytes.filter(|_| !is_bare) {
                 let is_turn = !client.is_large() || self.large.contains(&call) || self.large.len() < MAX_LARGE && self.large.insert(call);
                 if !is_turn || pins.count() >= 2 * MAX_PINS {

@@ -82,7 +82,7 @@ impl Blobs {
             && let Some(upload) = upload_of(payload)
         {
             match self.driver.write(Write { name: Some(format!("upload {upload}")), ..write.clone() }, generation).await {
-                Err(error) if is_rejection(&error) => {}
+                Err(WriteError::Rejected(_)) => {}
                 result => return result.map_err(|error| self.error_of(error)),
             }
         }
@@ -134,7 +134,7 @@ impl Blobs {
                 let record = self.store.blob(written.blob).map_err(WriteError::Store)?.unwrap_or_default();
                 Ok((record.winner().map(Version::id) == Some(written.version)).then_some(written))
             }
-            Err(error) if is_rejection(&error) => Ok(None),
+            Err(WriteError::Rejected(_)) => Ok(None),
             result => result.map(Some),
         }
     }
@@ -144,12 +144,6 @@ impl Blobs {
         let is_full = matches!(error, WriteError::Store(_)) && matches!(self.store.room_for(0), Ok(false));
         if is_full { Error::DiskFull } else { error.into() }
     }
-}
-
-/// Whether the log may have recorded this answer, so that every later attempt of that name gets it too.
-fn is_rejection(error: &WriteError) -> bool {
-    use WriteError as E;
-    matches!(error, E::Unexpected(_) | E::Unknown | E::Deleted(_) | E::NoSuchVersion | E::Exists | E::NoBucket | E::NoRoom)
 }
 
 /// Names the author's credentials in the same way at every node.
@@ -163,12 +157,7 @@ fn credentials_of(author: &Principal) -> String {
 }
 
 fn fingerprint(author: &Principal, write: &Write) -> blake3::Hash {
-    let change = match &write.change {
-        Change::Put(payload) => format!("put {}", payload.hash),
-        Change::Delete => "delete".to_owned(),
-        Change::Restore(version) => format!("restore {version}"),
-    };
-    blake3::hash(format!("{} {change} {:?}", credentials_of(author), write.condition).as_bytes())
+    blake3::hash(format!("{} {} {:?}", credentials_of(author), write.change, write.condition).as_bytes())
 }
 
 #[cfg(test)]

@@ -180,7 +180,7 @@ impl Blobs {
     async fn foresee(&self, write: &Write, content: &Content) -> Result<(), Error> {
         let check = || {
             let record = write.blob.map(|blob| self.store.blob(blob)).transpose()?.flatten().unwrap_or_default();
-            Ok::<_, Error>(write.condition.check(&record, content).map_err(WriteError::from))
+            Ok::<_, Error>(write.condition.check(&record, content))
         };
         let is_completion = content.payload().and_then(upload_of).is_some();
         let may_be_repeat = write.name.is_some() || is_completion || write.blob.is_some_and(|blob| self.undecided.has_blob(blob));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::Command;
 use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError, Written};
 use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::model::condition::Rejection;
 use gossip_cdn_protocol::wire::Kind;
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World, key};
@@ -59,7 +60,7 @@ fn of_three_that_create_at_three_nodes_one_does() {
     let calls = [0, 1, 2].map(|host| world.write(host, take(host as u64)));
     let results = calls.map(|call| result(reply(&mut world, call)).unwrap());
     let winner = results.iter().position(Result::is_ok).unwrap() as u64;
-    assert_eq!(results.iter().filter(|result| **result == Err(WriteError::Unexpected(take(winner).hash()))).count(), 2);
+    assert_eq!(results.iter().filter(|result| **result == Err(Rejection::Unexpected(take(winner).hash()).into())).count(), 2);
     assert_held_by(&mut world, winner);
 }
 

@@ -298,13 +298,7 @@ impl Checker {
         let is_right = match result {
             _ if attempts.verdicts.iter().any(is_answer) => true,
             Err(WriteError::Undecided | WriteError::Store(_)) => true,
-            Err(
-                WriteError::Unexpected(_)
-                | WriteError::Unknown
-                | WriteError::Deleted(_)
-                | WriteError::NoBucket
-                | WriteError::BucketNotEmpty,
-            ) => false,
+            Err(WriteError::Rejected(rejection)) if !matches!(rejection, Rejection::NoSuchVersion | Rejection::HistoryTooLong) => false,
             Err(_) => {
                 attempts.unavailable += 1;
                 attempts.is_accounted_for()

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Reply, WriteError};
 use gossip_cdn_protocol::model::calls::ClientCall;
+use gossip_cdn_protocol::model::condition::Rejection;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 
@@ -99,11 +100,13 @@ impl World {
                 contender.phase = Phase::Holding;
                 contenders.taken += 1;
             }
-            Err(WriteError::NoBucket) => {
+            Err(WriteError::Rejected(Rejection::NoBucket)) => {
                 contender.phase = Phase::Idle;
                 self.write(host, Wish::make_bucket());
             }
-            Ok(_) | Err(WriteError::Unexpected(_) | WriteError::Deleted(_) | WriteError::Unknown) => contender.phase = Phase::Idle,
+            Ok(_) | Err(WriteError::Rejected(Rejection::Unexpected(_) | Rejection::Deleted(_) | Rejection::Unknown)) => {
+                contender.phase = Phase::Idle
+            }
             Err(_) => {}
         }
     }
