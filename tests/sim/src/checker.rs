@@ -27,6 +27,7 @@ mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gossip_cdn_protocol::history::disk::HistoryStore;
 use gossip_cdn_protocol::io::{RecordChange, Written};
 use gossip_cdn_protocol::wire::{Ack, RecordEntry};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Member, NodeId, Record, Version, VersionId};
@@ -62,13 +63,13 @@ impl Made {
     }
 }
 
-/// Why a node changes its records.
+/// Why a node may change its records. A recovery can take its last step while the node handles a write.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Cause<'a> {
-    Write(&'a Writing),
-    /// With the history of the node's disk and the last slot that it has applied, if it is complete.
-    Recovery(Option<(NodeId, u64)>),
-    Other,
+pub(crate) struct Cause<'a> {
+    pub(crate) write: Option<&'a Writing>,
+    pub(crate) is_recovering: bool,
+    /// The history of the node's disk and the last slot that it has applied, if it is recovering and complete.
+    pub(crate) applied: Option<(NodeId, u64)>,
 }
 
 /// A write that a node is handling.
@@ -152,7 +153,7 @@ impl Checker {
         if self.is_subverted {
             return record.versions().iter().for_each(|version| self.check_requested(host, blob, version));
         }
-        let writing = if let Cause::Write(writing) = cause { Some(writing) } else { None };
+        let writing = cause.write;
         for version in record.versions() {
             let held = before.versions().contains(version);
             // A version that was lost in a power cut may be made again, exactly alike, by a writer that had seen less.
@@ -161,10 +162,8 @@ impl Checker {
             if version.origin.0 == own && !held && anew {
                 self.on_made(host, blob, version, writing);
             }
-            if let Cause::Recovery(applied) = cause
-                && !self.is_known(blob, version)
-            {
-                self.on_salvaged(host, blob, version, applied);
+            if cause.is_recovering && !self.is_known(blob, version) {
+                self.on_salvaged(host, blob, version, cause.applied);
             }
             if !held {
                 self.check_place(host, blob, version);
@@ -296,7 +295,9 @@ impl Checker {
         if self.is_subverted {
             return;
         }
-        let held = self.holds(blob, &here.1, id);
+        // A repeated request is answered from the log, even by a node that has since removed a damaged record.
+        let is_damaged = || written.is_repeat && here.0.history().remembered().is_ok_and(|remembered| remembered.lacks.is_some());
+        let held = self.holds(blob, &here.1, id) || is_damaged();
         self.require(held, || format!("n{host} acknowledged {id} of {blob}, which is not durable there"));
         others.push((host, here.0, here.1));
         // A version that was covered since then was durable, or the covering one could not be there.

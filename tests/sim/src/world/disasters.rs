@@ -137,7 +137,9 @@ impl World {
         let present: BTreeSet<Founding> = running().filter_map(|(_, history)| history.founding()).collect();
         let is_usable = |founding: &Founding| {
             let here: BTreeSet<NodeId> = running().map(|(host, _)| host.id).collect();
-            let has_majority = self.quorums.histories().any(|(of, voters)| of == *founding && voters.is_majority(&here));
+            // A lost node may have been the only one to know that the voters had changed.
+            let members = running().map(|(_, history)| history).filter(|history| history.founding() == Some(*founding));
+            let has_majority = members.max_by_key(|history| history.decided()).is_some_and(|history| history.voters().is_majority(&here));
             let has_source = running()
                 .any(|(host, history)| history.founding() == Some(*founding) && history.is_complete() && host.owner() == OwnerId::FOUNDER);
             has_majority

@@ -249,7 +249,7 @@ impl World {
         self.watch_persist(number, &persist);
         let is_recovering =
             self.hosts[number].recoveries > 0 || persist.history.iter().any(|change| matches!(change, HistoryChange::Join(_)));
-        let cause = writing.map_or(if is_recovering { Cause::Recovery(self.applied(number)) } else { Cause::Other }, Cause::Write);
+        let cause = Cause { write: writing, is_recovering, applied: is_recovering.then(|| self.applied(number)).flatten() };
         for change in &persist.records {
             let host = &self.hosts[number];
             let before = host.shadow.get(&change.key).cloned().unwrap_or_else(|| host.disk.record(change.key));
