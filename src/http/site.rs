@@ -22,6 +22,7 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::KeyQuery;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 pub use self::hosts::Site;
 use crate::auth;
@@ -62,7 +63,9 @@ pub(crate) async fn answer(
 }
 
 async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, policy: ContentPolicy) -> Result<HttpResponse, Error> {
-    if !has_object(service, path)? {
+    let (started, blob) = (Instant::now(), path.id());
+    let winner = service.find_live(blob)?;
+    if winner.is_none() {
         service.barriers.after_miss(&auth::freshness(request), path.resource()).await?;
         if !has_object(service, path)? && has_folder(service, &path.with_key(format!("{}/", path.key)))? {
             return Ok(add_slash(request));
@@ -71,7 +74,11 @@ async fn file(request: &HttpRequest, service: &Service, path: &KeyPath, policy: 
     let mut query: DownloadQuery = query_of(request);
     // Pages write `app.css?version=2` to get past caches.
     query.version = query.version.filter(|version| version.parse::<VersionId>().is_ok());
-    download::serve(request, service, path.id(), None, &query, policy).await
+    let found = match winner.filter(|_| query.version.is_none()) {
+        Some(winner) => winner,
+        None => download::find(request, service, blob, &query).await?,
+    };
+    download::send(request, service, (found, started), None, &query, policy).await
 }
 
 async fn folder(request: &HttpRequest, service: &Data<Service>, path: &KeyPath, policy: ContentPolicy) -> Result<HttpResponse, Error> {

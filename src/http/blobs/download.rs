@@ -184,7 +184,7 @@ impl From<Error> for Unread {
 }
 
 /// Answers with the payload of a blob, if it has that file name.
-pub(crate) async fn serve(
+async fn serve(
     request: &HttpRequest,
     service: &Service,
     blob: BlobId,
@@ -193,13 +193,30 @@ pub(crate) async fn serve(
     policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
     let started = Instant::now();
+    let found = find(request, service, blob, query).await?;
+    send(request, service, (found, started), name, query, policy).await
+}
+
+/// Finds the version that the query asks for. Waits a moment for an unknown blob, because its record may be on its way.
+pub(crate) async fn find(request: &HttpRequest, service: &Service, blob: BlobId, query: &DownloadQuery) -> Result<Found, Error> {
     let wanted = query.version.as_deref().map(str::parse::<VersionId>).transpose()?;
-    let found = match service.find(blob, wanted) {
+    match service.find(blob, wanted) {
         Err(Error::UnknownBlob) if !freshness(request).has_passed_barrier() && service.blobs.record(blob).await?.is_some() => {
-            service.find(blob, wanted)?
+            service.find(blob, wanted)
         }
-        found => found?,
-    };
+        found => found,
+    }
+}
+
+/// Answers with the payload of a version, if it has that file name. The lookup of the version began at `started`.
+pub(crate) async fn send(
+    request: &HttpRequest,
+    service: &Service,
+    (found, started): (Found, Instant),
+    name: Option<&str>,
+    query: &DownloadQuery,
+    policy: ContentPolicy,
+) -> Result<HttpResponse, Error> {
     let now = (service.wall)();
     #[expect(clippy::result_large_err, reason = "the error is a whole response, such as 304, which a box would slow down")]
     let select = |found: &Found| {
