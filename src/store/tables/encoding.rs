@@ -55,11 +55,11 @@ pub(crate) fn row(state: u64, record: &Record) -> Vec<u8> {
 pub(crate) fn record_of(row: &[u8]) -> Result<Record, Error> {
     let mut rest = Rest(row);
     rest.array::<8>()?;
-    let mut versions = Vec::new();
+    let mut record = Record::default();
     while !rest.0.is_empty() {
-        versions.push(rest.version()?);
+        record.insert(rest.version()?);
     }
-    Ok(Record::from(versions))
+    Ok(record)
 }
 
 /// The state hash of a row.
@@ -199,7 +199,11 @@ impl<'row> Rest<'row> {
     }
 
     fn map(&mut self) -> Result<BTreeMap<String, String>, Error> {
-        (0..self.number()?).map(|_| Ok((self.text()?, self.text()?))).collect()
+        let mut map = BTreeMap::new();
+        for _ in 0..self.number()? {
+            map.insert(self.text()?, self.text()?);
+        }
+        Ok(map)
     }
 }
 
