@@ -13,6 +13,7 @@
 mod config;
 mod objects;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
@@ -50,7 +51,8 @@ enum Edit {
 #[derive(Clone)]
 pub struct Buckets {
     store: Store,
-    blobs: Blobs,
+    /// Shared, because every upload clones this value for its task.
+    blobs: Arc<Blobs>,
     /// Their owner.
     pub owner: OwnerId,
 }
@@ -103,7 +105,7 @@ impl Service {
 impl Buckets {
     /// The buckets of the node's own owner.
     pub fn new(store: Store, blobs: Blobs) -> Self {
-        Self { owner: own_owner(&store), store, blobs }
+        Self { owner: own_owner(&store), store, blobs: Arc::new(blobs) }
     }
 
     /// The buckets of another owner, which this node can only read.

@@ -36,8 +36,9 @@ impl Buckets {
     pub async fn put(&self, arrived: Arrived, options: WriteOptions, required: RequiredBucket) -> Result<Written, Error> {
         let object = arrived.object.as_deref().ok_or_else(|| Error::internal("an upload into a bucket names no key"))?;
         let (blob, bucket, author) = (self.id(&object.bucket, &object.key), object.bucket.clone(), arrived.author.clone());
-        let (buckets, blobs) = (self.clone(), self.blobs.clone());
+        let buckets = self.clone();
         let publishing = async move {
+            let blobs = &buckets.blobs;
             buckets.require(&bucket, &required).await?;
             let mut cleared = blobs.clear(Some(blob), arrived, &options).await?;
             if let RequiredBucket::Incarnation(incarnation) = required {
