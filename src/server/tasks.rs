@@ -6,6 +6,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -27,10 +28,8 @@ impl Tasks {
         F::Output: Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        (self.0)(Box::pin(async move {
-            // The receiver may be gone; the work has to finish anyway.
-            drop(sender.send(work.await));
-        }));
+        // The receiver may be gone; the work has to finish anyway.
+        (self.0)(Box::pin(work.map(|result| drop(sender.send(result)))));
         receiver
     }
 }
