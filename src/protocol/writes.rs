@@ -196,9 +196,12 @@ impl Writes {
     pub(crate) fn judge(&mut self, cx: &mut Context<'_, impl Store>, unmerged: &[&Outcomes]) -> Result<Option<Outcomes>, StoreError> {
         let voters = cx.history.voters();
         self.full_voters.retain(|voter| voters.voters.contains(voter));
-        let mut full = self.full_voters.clone();
-        full.extend((!cx.records.has_room_on_disk(0)).then_some(cx.me()));
-        let mut slot = judge::next_slot(cx, &mut self.queue, unmerged, voters.voters.len() > 1 && voters.is_majority(&full))?;
+        let is_majority_full = voters.voters.len() > 1 && {
+            let mut full = self.full_voters.clone();
+            full.extend((!cx.records.has_room_on_disk(0)).then_some(cx.me()));
+            voters.is_majority(&full)
+        };
+        let mut slot = judge::next_slot(cx, &mut self.queue, unmerged, is_majority_full)?;
         if let Some(slot) = slot.as_mut().filter(|_| is_planted(Bug::RefusalUnlogged)) {
             let list = slot.list.extract_if(.., |outcome| outcome.origin == cx.me() && outcome.verdict.version().is_none()).collect();
             self.on_decided(0, &Outcomes { period: 0, list }, uuid::Uuid::nil());
