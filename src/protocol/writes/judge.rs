@@ -40,6 +40,8 @@ struct Judge {
     history: NodeId,
     /// The newest versions that are not in the records yet.
     unmerged: BTreeMap<BlobId, Version>,
+    /// The settings that were read last from the records. The requests of a slot usually go to one bucket.
+    settings: Option<(BlobId, Record)>,
     is_majority_full: bool,
 }
 
@@ -56,7 +58,7 @@ pub(super) fn next_slot(
     let Some(history) = cx.history_origin().filter(|_| !is_held_back) else { return Ok(None) };
     let versions = unmerged.iter().flat_map(|outcomes| outcomes.versions());
     let unmerged = versions.map(|(outcome, version)| (outcome.request.blob, version.clone())).collect();
-    let mut judge = Judge { history, unmerged, is_majority_full };
+    let mut judge = Judge { history, unmerged, settings: None, is_majority_full };
     let mut slot = Outcomes { period: cx.history.tail().next_period(cx.now.instant), list: vec![] };
     let (mut bytes, mut void) = (0, Vec::new());
     for queued in queue.iter() {
@@ -95,7 +97,7 @@ impl Judge {
         if let Some(decided) = cx.history.tail().answer_to(request.id, request.period) {
             return Ok(Some(decided.verdict.clone()));
         }
-        let before = self.record(cx, request, request.id.blob)?;
+        let before = self.latest(request, request.id.blob, cx.records.record(cx.records.key(request.id.blob))?);
         if before.versions().iter().any(|version| version.origin.succeeds(self.history)) && !is_planted(Bug::TimelineUnfenced) {
             // The network was recovered, and this node is about to hear of it.
             return Ok(None);
@@ -116,18 +118,27 @@ impl Judge {
         }))
     }
 
-    /// The record of a blob, with the versions that the request brings and those of earlier outcomes.
-    fn record(&self, cx: &Context<'_, impl Store>, request: &WriteRequest, blob: BlobId) -> Result<Record, StoreError> {
-        let mut record = cx.records.record(cx.records.key(blob))?;
+    /// Adds to the record of a blob the versions that the request brings and those of earlier outcomes.
+    fn latest(&self, request: &WriteRequest, blob: BlobId, mut record: Record) -> Record {
         request.seen.iter().filter(|entry| entry.id == blob).for_each(|entry| _ = record.merge(&entry.versions));
         self.unmerged.get(&blob).into_iter().for_each(|version| _ = record.insert(version.clone()));
-        Ok(record)
+        record
+    }
+
+    /// The latest record of a bucket's settings.
+    fn settings(&mut self, cx: &Context<'_, impl Store>, request: &WriteRequest, blob: BlobId) -> Result<Record, StoreError> {
+        let stored = match self.settings.take() {
+            Some((last, record)) if last == blob => record,
+            Some(_) | None => cx.records.record(cx.records.key(blob))?,
+        };
+        self.settings = Some((blob, stored.clone()));
+        Ok(self.latest(request, blob, stored))
     }
 
     /// Checks what does not depend on the blob's own record.
-    fn check_bucket(&self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> Result<Result<(), Rejection>, StoreError> {
+    fn check_bucket(&mut self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> Result<Result<(), Rejection>, StoreError> {
         if let Some(settings) = request.bucket.filter(|_| !is_planted(Bug::PutIntoRemovedBucket))
-            && let settings = self.record(cx, request, settings)?
+            && let settings = self.settings(cx, request, settings)?
             && (settings.winning_hash().is_none() || !request.condition.fits_bucket(incarnation(&settings)))
         {
             return Ok(Err(Rejection::NoBucket));
