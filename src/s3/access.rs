@@ -128,7 +128,8 @@ impl Call {
         if !is_proven {
             self.pass_guards()?;
         }
-        let allowed = self.authorize(operation, bucket, asked.s3_path().get_object_key()).await;
+        let key = asked.s3_path().get_object_key();
+        let allowed = self.authorize(operation, bucket, key).await;
         let is_public = PUBLIC.contains(&operation) && matches!(allowed, Ok(Exposure::Public));
         let is_welcome = self.header("origin").is_some_and(|origin| self.guards.origins.allow(origin, ""));
         self.is_shared.set(is_proven || is_public || is_welcome);
@@ -140,7 +141,8 @@ impl Call {
             return Err(api_error!(AccessDenied, "The bucket owner does not match the expected owner in the request."));
         }
         // The node creates these buckets on first use. At the start it may not have heard yet that they exist.
-        for name in self.service.settings.buckets.iter().filter(|name| bucket.is_none_or(|bucket| bucket == *name)) {
+        // An operation on an object leaves this to `Call::bucket`, so a read that finds its object reads no settings.
+        for name in self.service.settings.buckets.iter().filter(|name| key.is_none() && bucket.is_none_or(|bucket| bucket == *name)) {
             self.service.buckets.make_if_unknown(&Principal::Admin, name).await?;
         }
         if xml::OPERATIONS.contains(&operation) {

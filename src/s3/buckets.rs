@@ -5,7 +5,7 @@
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use s3s::{S3Response, dto};
 
@@ -17,8 +17,16 @@ use super::{Answer, Call, REGION, timestamp};
 const MAX_BUCKETS: usize = 10_000;
 
 impl Call {
+    /// The bucket of that name. If it is missing but the node's settings name it, it is created.
     pub(super) async fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
-        Ok(self.service.buckets.find(self.freshness(), name).await?)
+        let buckets = &self.service.buckets;
+        match buckets.find(self.freshness(), name).await {
+            Err(Error::UnknownBucket) if self.service.settings.buckets.iter().any(|implicit| implicit == name) => {
+                buckets.make_if_unknown(&Principal::Admin, name).await?;
+                Ok(buckets.find(self.freshness(), name).await?)
+            }
+            found => Ok(found?),
+        }
     }
 
     /// The owner of all buckets here.
