@@ -37,7 +37,7 @@ use crate::quota::Quotas;
 #[derive(Clone)]
 pub struct Blobs {
     store: Store,
-    driver: Handle,
+    pub(crate) driver: Handle,
     /// Finishes writes even if the client is gone.
     pub(crate) tasks: Tasks,
     limits: Limits,

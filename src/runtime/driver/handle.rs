@@ -103,7 +103,8 @@ impl Handle {
         self.ask(|reply| Message::Command(command, None, reply)).await
     }
 
-    fn is_alone(&self) -> bool {
+    /// Whether the core knows no other live member.
+    pub fn is_alone(&self) -> bool {
         self.published.is_alone.load(Ordering::Relaxed)
     }
 

@@ -123,7 +123,8 @@ impl Buckets {
 
     /// Waits for the live members if the client asks for that. Reads in a strong bucket see the write anyway.
     async fn make_visible(&self, bucket: &str, blob: BlobId, options: &WriteOptions) {
-        if options.awaits_visibility && self.blobs.barriers.is_strong(Resource::Bucket(bucket)) != Ok(true) {
+        if options.awaits_visibility && !self.blobs.driver.is_alone() && self.blobs.barriers.is_strong(Resource::Bucket(bucket)) != Ok(true)
+        {
             self.blobs.make_visible(blob).await;
         }
     }
