@@ -101,7 +101,7 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
     .await?;
     let source = payload.object.unwrap_or_default();
     if keeps_headers {
-        (object.headers, media_type) = (source.headers, payload.media_type);
+        (object.headers, media_type) = (source.headers.clone(), payload.media_type);
     }
     let system_metadata =
         put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.system_metadata)).await?, bytes).await?;

@@ -239,7 +239,7 @@ impl MultipartUploads {
     async fn object_of(&self, upload: Uuid, bucket: &str, key: &str) -> Result<Option<Metadata>, Error> {
         self.blobs.barriers.before_read(&Freshness::latest(), Resource::Bucket(bucket)).await?;
         let object = self.buckets.object(bucket, key)?.and_then(|(_, payload)| payload.object);
-        Ok(object.map(|object| object.system_metadata).filter(|metadata| metadata.get(UPLOAD) == Some(&upload.to_string())))
+        Ok(object.map(|object| object.system_metadata.clone()).filter(|metadata| metadata.get(UPLOAD) == Some(&upload.to_string())))
     }
 
     /// Publishes the object of `size` bytes that `join` makes from the parts, and removes them. `lock` is the upload's.
@@ -257,7 +257,7 @@ impl MultipartUploads {
             let _held = (lock, permit);
             let bucket = RequiredBucket::Incarnation(upload.plan().await.map_err(upload_error)?.incarnation);
             let mut arrived = join.await?;
-            let metadata = &mut arrived.object.get_or_insert_default().system_metadata;
+            let metadata = &mut Arc::make_mut(arrived.object.get_or_insert_default()).system_metadata;
             metadata.insert(UPLOAD.to_owned(), upload.id.to_string());
             let system_metadata = metadata.clone();
             let copies = uploads.buckets.put(arrived, options, bucket).await?.copies;

@@ -208,6 +208,8 @@ impl Unfinished {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use gossip_cdn_protocol::{Content, WallTime};
 
     use super::*;
@@ -220,7 +222,7 @@ mod tests {
 
     fn object(key: &str, size: u64) -> Content {
         let payload = content(b"", None).payload().unwrap().clone();
-        Content::Payload(Payload { size, object: Some(Box::new(Object::new("app", key))), ..payload })
+        Content::Payload(Payload { size, object: Some(Arc::new(Object::new("app", key))), ..payload })
     }
 
     /// Writes a version of a key over `before`, and merges it into the stored record.

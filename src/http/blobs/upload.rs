@@ -5,6 +5,7 @@
 //! 2. If an upload replaces a blob and specifies neither a file name nor a media type, the new version keeps the name
 //!    and type of the previous version.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_multipart::{Field, Multipart};
@@ -212,7 +213,7 @@ pub(crate) struct Target {
     /// The name in the path.
     pub(crate) name: Option<String>,
     /// Its key and headers, if it goes into a bucket.
-    pub(crate) object: Option<Box<Object>>,
+    pub(crate) object: Option<Arc<Object>>,
 }
 
 async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {

@@ -1,6 +1,8 @@
 //! Routes that upload, download and delete the objects in a bucket (`/BUCKET/KEY`). Objects are stored as blobs, so
 //! these routes reuse the blob handlers.
 
+use std::sync::Arc;
+
 use actix_web::guard::{self, GuardContext};
 use actix_web::http::header::HeaderMap;
 use actix_web::web::{self, Data};
@@ -85,7 +87,7 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) -> HttpResponse {
     match object(&path, upload.request.headers()) {
-        Ok(object) => upload.store(Target { blob: Some(path.id()), name: None, object: Some(Box::new(object)) }).await,
+        Ok(object) => upload.store(Target { blob: Some(path.id()), name: None, object: Some(Arc::new(object)) }).await,
         Err(error) => upload.refuse(error),
     }
 }

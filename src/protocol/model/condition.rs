@@ -3,6 +3,7 @@
 //! Preconditions are data, so that they can travel to the coordinator, which judges ordered writes.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -147,7 +148,7 @@ impl Precondition {
 /// Each attempt of a client may be another multipart upload.
 fn without_upload(payload: &Payload) -> Payload {
     let mut payload = payload.clone();
-    payload.object.iter_mut().for_each(|object| drop(object.system_metadata.remove(UPLOAD)));
+    payload.object.iter_mut().for_each(|object| drop(Arc::make_mut(object).system_metadata.remove(UPLOAD)));
     payload
 }
 
@@ -256,7 +257,7 @@ mod tests {
     /// An object with one entry of system metadata.
     fn noting(name: &str, value: &str) -> Content {
         let object = Object { system_metadata: [(name.to_owned(), value.to_owned())].into(), ..Object::new("app", "key") };
-        Content::Payload(Payload { object: Some(Box::new(object)), ..payload(1).payload().unwrap().clone() })
+        Content::Payload(Payload { object: Some(Arc::new(object)), ..payload(1).payload().unwrap().clone() })
     }
 
     fn judge(precondition: Precondition, before: &Record, content: &Content) -> Result<(), Rejection> {

@@ -141,12 +141,14 @@ impl Content {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::model::record::tests::payload;
     use crate::model::version::Payload;
 
     fn content(object: Object) -> Content {
-        Content::Payload(Payload { object: Some(Box::new(object)), ..payload(1).payload().unwrap().clone() })
+        Content::Payload(Payload { object: Some(Arc::new(object)), ..payload(1).payload().unwrap().clone() })
     }
 
     #[test]

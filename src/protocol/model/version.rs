@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -106,9 +107,9 @@ pub struct Payload {
     /// File name, at most [`MAX_TEXT`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_name: Option<String>,
-    /// Its bucket and key, if it has them.
+    /// Its bucket and key, if it has them. They are shared because a write copies its payload many times.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub object: Option<Box<Object>>,
+    pub object: Option<Arc<Object>>,
     /// Whether a locked node serves this blob without a key. Objects follow the settings of their bucket instead.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", rename = "public")]
     pub is_public: bool,

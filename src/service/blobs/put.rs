@@ -14,6 +14,8 @@
 //! 5. A key with only the create right may add blobs, but never replace them. That is a precondition of its writes, so
 //!    it is checked in one step with the write.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _};
@@ -47,7 +49,7 @@ pub struct Arrived {
     /// File name, if it has one.
     pub file_name: Option<String>,
     /// Its bucket and key, if it has them.
-    pub object: Option<Box<Object>>,
+    pub object: Option<Arc<Object>>,
     /// Whether everybody may read the blob; false for an object.
     pub is_public: bool,
     /// Who uploaded the payload.
@@ -65,7 +67,7 @@ pub(crate) struct Cleared {
 impl Arrived {
     /// The payload of an object. Its key is its name.
     pub fn of_object(stored: Stored, media_type: String, object: Object, author: Principal) -> Self {
-        Self { stored, media_type, file_name: None, object: Some(Box::new(object)), is_public: false, author }
+        Self { stored, media_type, file_name: None, object: Some(Arc::new(object)), is_public: false, author }
     }
 }
 

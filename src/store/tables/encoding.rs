@@ -24,6 +24,7 @@
 //! For example, a tombstone takes 34 bytes if only one node has ever written the blob, compared with 161 bytes as JSON.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version};
@@ -189,7 +190,7 @@ impl<'row> Rest<'row> {
             size: self.number()?,
             media_type: self.text()?,
             file_name: if flags & FILE_NAME == 0 { None } else { Some(self.text()?) },
-            object: if flags & OBJECT == 0 { None } else { Some(Box::new(self.object()?)) },
+            object: if flags & OBJECT == 0 { None } else { Some(Arc::new(self.object()?)) },
             is_public: flags & PUBLIC != 0,
         })
     }
@@ -230,7 +231,7 @@ mod tests {
             (payload, any::<Option<(String, String, (String, String), (String, String))>>(), any::<bool>()).prop_map(
                 |((hash, sha256, size, media_type, file_name), object, is_public)| {
                     let object = object.map(|(bucket, key, header, fact)| {
-                        Box::new(Object { bucket, key, headers: BTreeMap::from([header]), system_metadata: BTreeMap::from([fact]) })
+                        Arc::new(Object { bucket, key, headers: BTreeMap::from([header]), system_metadata: BTreeMap::from([fact]) })
                     });
                     Content::Payload(Payload {
                         hash: ContentHash(hash),

@@ -1,7 +1,7 @@
 //! Simulates clients that create, overwrite, delete and restore blobs on random nodes, and records the responses.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::Write;
@@ -115,14 +115,14 @@ impl Wish {
     pub fn make_bucket() -> Self {
         let mut wish = Self::put_key("", 0, 0).over(None);
         if let Change::Put(Payload { object: Some(object), .. }) = &mut wish.write.change {
-            object.system_metadata.insert(CONSISTENCY.to_owned(), EVENTUAL.to_owned());
+            Arc::make_mut(object).system_metadata.insert(CONSISTENCY.to_owned(), EVENTUAL.to_owned());
         }
         wish
     }
 
     fn placed(mut self, bucket: &str, name: &str) -> Self {
         if let Change::Put(payload) = &mut self.write.change {
-            payload.object = Some(Box::new(Object::new(bucket, name)));
+            payload.object = Some(Arc::new(Object::new(bucket, name)));
         }
         self
     }

@@ -36,25 +36,7 @@ pub enum Entry {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Batch {
     /// The entries in their order. They are shared because many places hold a batch and pass it on at once.
-    #[serde(with = "shared")]
     pub entries: Arc<Vec<Entry>>,
-}
-
-/// Serialises a shared list like the list itself.
-mod shared {
-    use std::sync::Arc;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use super::Entry;
-
-    pub(super) fn serialize<S: Serializer>(entries: &Arc<Vec<Entry>>, serializer: S) -> Result<S::Ok, S::Error> {
-        entries.as_slice().serialize(serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Vec<Entry>>, D::Error> {
-        Vec::deserialize(deserializer).map(Arc::new)
-    }
 }
 
 impl Batch {
