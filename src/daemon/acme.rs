@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::clock::Clock;
 use instant_acme::{Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy};
@@ -73,12 +74,14 @@ enum AcmeError {
 #[derive(Debug, Default)]
 struct Configs {
     for_clients: Option<Arc<ServerConfig>>,
+    /// When the certificate for clients expires.
+    until: Option<WallTime>,
     /// Set while the authority checks the name.
     for_authority: Option<Arc<ServerConfig>>,
 }
 
 /// The certificates that a [`Renewer`] has at the moment.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Renewed(watch::Receiver<Configs>);
 
 impl Renewed {
@@ -87,6 +90,11 @@ impl Renewed {
         let is_authority = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
         let configs = self.0.borrow();
         if is_authority { configs.for_authority.clone() } else { configs.for_clients.clone() }
+    }
+
+    /// When the certificate for clients expires. While there is none, this is the start of 1970, as if it had expired.
+    pub fn expiry(&self) -> WallTime {
+        self.0.borrow().until.unwrap_or(WallTime(0))
     }
 }
 
@@ -146,7 +154,7 @@ impl Renewer {
     }
 
     fn show(&mut self, issued: Issued) {
-        self.configs.send_modify(|configs| configs.for_clients = Some(Arc::clone(&issued.config)));
+        self.configs.send_modify(|configs| (configs.for_clients, configs.until) = (Some(Arc::clone(&issued.config)), Some(issued.until)));
         self.issued = Some(issued);
     }
 

@@ -246,7 +246,7 @@ pub async fn run_bootstrap(config: gossip_cdn_bootstrap::Config, announce: impl 
 /// Starts a node. It serves when this returns.
 pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let open_files = open_files::raise();
-    let certificate = config.certificate.clone().map(|(chain, key)| Certificate::open(chain, key)).transpose();
+    let certificate = config.certificate.clone().map(|(chain, key)| Certificate::open(chain, key).map(Arc::new)).transpose();
     let certificate = certificate.map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
     let listener = serve::listen(config.listen).map_err(StartError::Listen)?;
     let address = listener.local_addr()?;
@@ -286,7 +286,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
-    let (server, streams, uploads) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
+    let (server, streams, service) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;
+    let Service { multipart: uploads, shutdown, .. } = service;
     spawn_on(&arbiters[0].handle(), move || jobs::expire_multipart_uploads(uploads, wall));
     let expiring = store.clone();
     spawn_on(&arbiters[0].handle(), move || jobs::expire_covered_payloads(expiring));
@@ -413,7 +414,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
 
 fn serve(
     config: &NodeConfig,
-    (listener, certificate, renewed): (TcpListener, Option<Certificate>, Option<Renewed>),
+    (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Renewed>),
     settings: Settings,
     (store, scrub): (&Store, Scrub),
     driver: &Handle,
@@ -424,8 +425,8 @@ fn serve(
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let (advertised, max_waiting) = (settings.address.clone(), settings.max_requests);
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
-    let (uploads, proxies) = (service().multipart, config.trusted_proxies.clone());
-    let state = Data::new(http::State::new(scrub));
+    let (own_service, proxies) = (service(), config.trusted_proxies.clone());
+    let state = Data::new(http::State::new(scrub, certificate_expiry(certificate.clone(), renewed.clone())));
     let peers = Data::new(PeerContext::new(
         store.clone(),
         driver.clone(),
@@ -453,6 +454,7 @@ fn serve(
             .app_data(guards.clone())
             .app_data(proxies.clone())
             .app_data(state.clone())
+            .app_data(state.requests.recorder())
             .configure(|config| gossip::configure(config, peers))
             .configure(http::configure)
             .default_service(web::to(problem::not_found))
@@ -467,17 +469,22 @@ fn serve(
     })?;
     let handle = server.handle();
     actix_rt::spawn(server);
-    Ok((handle, streams, uploads))
+    Ok((handle, streams, own_service))
+}
+
+/// Tells when the certificate for clients expires, wherever it comes from.
+fn certificate_expiry(certificate: Option<Arc<Certificate>>, renewed: Option<Renewed>) -> http::CertificateExpiry {
+    Box::new(move || certificate.as_deref().map(Certificate::expiry).or_else(|| renewed.as_ref().map(Renewed::expiry)))
 }
 
 /// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes
 /// and the command line offer to take a key in place of a certificate.
-fn tls(store: &Store, peers: Data<PeerContext>, certificate: Option<Certificate>, renewed: Option<Renewed>) -> serve::ChooseTls {
+fn tls(store: &Store, peers: Data<PeerContext>, certificate: Option<Arc<Certificate>>, renewed: Option<Renewed>) -> serve::ChooseTls {
     let at_start = store.identity().secret;
     let (for_nodes, for_admin) = (Arc::new(own_key(store).server()), Arc::new(OwnKey::new(move || at_start).server()));
     Arc::new(move |hello: &ClientHello<'_>, from| {
         let is_node = hello.server_cert_types().is_some_and(|types| types.contains(&CertificateType::RawPublicKey));
-        let for_client = || certificate.as_ref().map(Certificate::config).or_else(|| renewed.as_ref()?.config(hello));
+        let for_client = || certificate.as_deref().map(Certificate::config).or_else(|| renewed.as_ref()?.config(hello));
         let is_admin = hello.alpn().is_some_and(|mut names| names.any(|name| name == admin_key::PROTOCOL));
         let with_key = if is_admin { &for_admin } else { &for_nodes };
         (!is_node).then(for_client).flatten().or_else(|| peers.shakes_hands(from).then(|| Arc::clone(with_key)))

@@ -13,6 +13,7 @@
 //! | `auth`, `shares` | the rights that routes declare; shared links |
 //! | `messages` | the message history, and its event stream |
 //! | `admin`, `page` | the routes for operators, and the web UI |
+//! | `operations` | the labels of a request in the metrics |
 //! | `syntax` | header fields: ranges, preconditions, digests, content negotiation |
 
 mod admin;
@@ -23,6 +24,7 @@ mod buckets;
 mod errors;
 mod links;
 mod messages;
+mod operations;
 mod page;
 mod shares;
 mod site;
@@ -36,11 +38,13 @@ use actix_web::dev::{Extensions, HttpServiceFactory, ServiceRequest, ServiceResp
 use actix_web::middleware::Next;
 use actix_web::web::{Data, ServiceConfig};
 use actix_web::{HttpMessage as _, HttpRequest};
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::{self, Strangers};
 use gossip_cdn_runtime::peers::reports::Reports;
 use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
+use gossip_cdn_server::request::metrics::RequestMetrics;
 use gossip_cdn_server::stream::Stream;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::{assets, endpoints, problem, request};
@@ -58,7 +62,11 @@ use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
 use self::buckets::objects;
 pub use self::messages::describe as describe_message;
+pub use self::operations::kind_of;
 pub use self::site::Site;
+
+/// Tells when the node's certificate for clients expires; `None` if the node is not meant to have one.
+pub type CertificateExpiry = Box<dyn Fn() -> Option<WallTime> + Send + Sync>;
 
 /// The state that only this API needs. All workers share it.
 pub struct State {
@@ -66,6 +74,9 @@ pub struct State {
     pub strangers: Arc<Strangers>,
     /// The open event streams.
     pub streams: Streams,
+    /// The counts of the requests to all APIs.
+    pub requests: RequestMetrics,
+    certificate_expiry: CertificateExpiry,
     /// Counts the uploads and messages that were aborted because they arrived too slowly.
     bodies_stalled: Counter,
     scrub: Scrub,
@@ -76,9 +87,9 @@ pub struct State {
 
 impl State {
     /// The state of a node that starts now, and whose store has that scrub.
-    pub fn new(scrub: Scrub) -> Self {
-        let (strangers, streams, bodies_stalled, reports) = Default::default();
-        Self { strangers, streams, bodies_stalled, scrub, reports, started: Instant::now() }
+    pub fn new(scrub: Scrub, certificate_expiry: CertificateExpiry) -> Self {
+        let (strangers, streams, requests, bodies_stalled, reports) = Default::default();
+        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, reports, started: Instant::now() }
     }
 
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {
@@ -234,6 +245,7 @@ pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_we
         }
     };
     auth::finish(&answer.request().clone(), answer.response_mut());
+    operations::count_bytes(answer.request(), answer.status());
     Ok(answer)
 }
 

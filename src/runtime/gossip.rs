@@ -172,8 +172,12 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
 
 /// The peer routes and their methods, for answering 405.
 pub fn routes() -> Vec<(String, Vec<Method>)> {
-    let names = Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", BEGIN, PROVE]);
-    names.map(|name| (format!("/gossip/{name}"), vec![Method::POST])).collect()
+    route_names().map(|name| (format!("/gossip/{name}"), vec![Method::POST])).collect()
+}
+
+/// The paths of the peer routes below `/gossip/`.
+pub fn route_names() -> impl Iterator<Item = &'static str> {
+    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", BEGIN, PROVE])
 }
 
 /// The node that sends a request.

@@ -32,7 +32,7 @@ use s3s::host::{S3Host, VirtualHost};
 use send_wrapper::SendWrapper;
 
 use super::errors::{ApiError, api_error};
-use super::{Api, Call, OPERATIONS, forward, validation, xml};
+use super::{Api, Call, declared, forward, validation, xml};
 
 /// The only operations that a client without a key may call. What they ask for must also be public.
 const PUBLIC: [&str; 6] = ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
@@ -134,6 +134,9 @@ impl Call {
         let is_welcome = self.header("origin").is_some_and(|origin| self.guards.origins.allow(origin, ""));
         self.is_shared.set(is_proven || is_public || is_welcome);
         self.exposure.set(allowed?);
+        if let Some(bucket) = bucket {
+            self.bucket_name.get_or_init(|| bucket.to_owned());
+        }
         if ["PutObject", "CopyObject", "DeleteObject", "CreateBucket", "DeleteBucket"].contains(&operation) {
             validation::check_plain(self)?;
         }
@@ -160,8 +163,7 @@ impl Call {
         if !PUBLIC.contains(&operation) || matches!(*self.principal.borrow(), Principal::Rejected(_)) {
             self.principal.borrow().require_key().map_err(|denial| refusal(denial.into()))?;
         }
-        let declared = OPERATIONS.iter().find(|(input, ..)| input.strip_suffix("Input") == Some(operation));
-        let (_, right, on) = declared.ok_or_else(|| api_error!(NotImplemented, "This node does not support {operation}."))?;
+        let (_, right, on) = declared(operation).ok_or_else(|| api_error!(NotImplemented, "This node does not support {operation}."))?;
         let owner = self.service.buckets.owner;
         let resource = match (on, bucket, key) {
             (On::AnyBucket, None, None) => return Ok(Exposure::Private),
@@ -171,7 +173,7 @@ impl Call {
             (On::Object, Some(bucket), Some(key)) => Resource::Object(owner, bucket, key),
             _ => return Err(api_error!(InvalidRequest, "The path does not fit the operation {operation}.")),
         };
-        if *right == Right::Read { self.may_read(resource).await } else { self.may(*right, resource) }
+        if right == Right::Read { self.may_read(resource).await } else { self.may(right, resource) }
     }
 
     fn pass_guards(&self) -> Result<(), ApiError> {

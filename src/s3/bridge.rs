@@ -19,6 +19,7 @@ use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request;
+use gossip_cdn_server::request::metrics::{self, RequestKind};
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::{Error, Service};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -45,6 +46,7 @@ static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
 
 /// Answers the request of an S3 client.
 pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResponse> {
+    request::note(request.request(), |details| details.kind = RequestKind::other("s3"));
     let (service, guards, payload) = request.extract::<(Data<Service>, _, _)>().await?;
     let call = Rc::new(Call {
         request: request.request().clone(),
@@ -53,6 +55,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         xml: Cell::new(None),
         service,
         guards,
+        bucket_name: OnceCell::new(),
         access_key: OnceCell::new(),
         principal: RefCell::default(),
         freshness: OnceCell::new(),
@@ -70,6 +73,9 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
     let answer = ask(&call).await.or_else(|error| call.with_request_id(error).to_http_response()).map_err(Problem::internal)?;
     let mut answer = call.answer.take().unwrap_or_else(|| outgoing(&call, answer));
     caching::restrict(&call, answer.headers_mut());
+    if let Some(bucket) = call.bucket_name.get() {
+        metrics::count_for_bucket(&call.request, answer.status(), bucket);
+    }
     if let Some(given_up) = request.conn_data::<GivenUp>().filter(|_| !answer.status().is_success()) {
         given_up.hold(call.body.clone());
     }

@@ -78,6 +78,8 @@ struct Call {
     xml: Cell<Option<Bytes>>,
     service: Data<Service>,
     guards: Data<Guards>,
+    /// The bucket that the request names, once it is authorized.
+    bucket_name: OnceCell<String>,
     /// The access key that the request names.
     access_key: OnceCell<KnownKey>,
     /// The sender: anonymous until its signature has been checked.
@@ -149,6 +151,11 @@ operations! {
     multipart::list_parts(ListPartsInput) -> ListPartsOutput: Create on Object;
     multipart::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput: Create on Object;
     completion::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput: Create on Object;
+}
+
+/// The name, the right and the scope of an operation; `None` if it is not implemented.
+fn declared(operation: &str) -> Option<(&'static str, Right, On)> {
+    OPERATIONS.iter().find_map(|&(input, right, on)| Some((input.strip_suffix("Input").filter(|name| *name == operation)?, right, on)))
 }
 
 impl Call {

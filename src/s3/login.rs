@@ -8,8 +8,8 @@ use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::request::{hold, identify, note, sender_of};
 use gossip_cdn_service::auth::{Denial, Principal};
 
-use super::Call;
 use super::errors::ApiError;
+use super::{Call, declared};
 
 impl Call {
     /// Records who has sent a request whose signature is right or absent, and admits it as a request of that client.
@@ -24,7 +24,10 @@ impl Call {
             other => other,
         };
         identify(request, (client, key));
-        note(request, |details| details.operation = Some(operation.to_owned()));
+        note(request, |details| {
+            details.operation = Some(operation.to_owned());
+            details.kind.operation = declared(operation).map_or(details.kind.operation, |(name, ..)| name);
+        });
         hold(request, service.pools.admit_request(client)?);
         Ok(())
     }

@@ -31,11 +31,13 @@ struct Inner {
 impl Body {
     /// Reads the `payload` of `request` until it ends or the client times out.
     pub fn new(request: &HttpRequest, mut payload: Payload, client_timeout: ClientTimeout) -> Self {
-        let open = request.conn_data::<Rc<Connection>>().map(|connection| connection.read_ahead.open_body());
+        let open = request.conn_data::<Rc<Connection>>().map(|connection| (connection.read_ahead.open_body(), Rc::clone(connection)));
         let payload = stream::poll_fn(move |waking| {
             let next = payload.poll_next_unpin(waking);
-            if let (Poll::Pending, Some(open)) = (&next, &open) {
-                open.on_drained();
+            match (&next, &open) {
+                (Poll::Pending, Some((open, _))) => open.on_drained(),
+                (Poll::Ready(Some(Ok(chunk))), Some((_, connection))) => connection.body_bytes.update(|bytes| bytes + chunk.len() as u64),
+                _ => {}
             }
             next
         });

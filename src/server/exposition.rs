@@ -3,17 +3,56 @@
 //! Clients that do not ask for OpenMetrics get the older Prometheus text format (0.0.4). In that format, the `HELP` and
 //! `TYPE` lines of a counter include the suffix `_total`.
 
-use std::collections::BTreeSet;
-use std::fmt::Write as _;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write as _};
 
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse};
 use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::problem::Problem;
 
 const OPEN_METRICS: &str = "application/openmetrics-text";
+
+/// The names and values of a series' labels.
+pub type Labels = Vec<(&'static str, String)>;
+
+/// The values of one metric at the time of a scrape, by their labels.
+#[derive(Debug)]
+pub enum Samples {
+    /// The values of a gauge.
+    Gauges(BTreeMap<Labels, u64>),
+    /// The values of a counter.
+    Counters(BTreeMap<Labels, u64>),
+    /// The sum of the observations, and the upper bound and the count of each interval. The counts are not cumulative.
+    Histograms(BTreeMap<Labels, (f64, Vec<(f64, u64)>)>),
+}
+
+impl EncodeMetric for Samples {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        match self {
+            Self::Gauges(all) => all.iter().try_for_each(|(labels, value)| encoder.encode_family(labels)?.encode_gauge(value)),
+            Self::Counters(all) => {
+                all.iter().try_for_each(|(labels, value)| encoder.encode_family(labels)?.encode_counter::<NoLabelSet, _, u64>(value, None))
+            }
+            Self::Histograms(all) => all.iter().try_for_each(|(labels, (sum, intervals))| {
+                let count = intervals.iter().map(|(_, count)| count).sum();
+                encoder.encode_family(labels)?.encode_histogram::<NoLabelSet>(*sum, count, intervals, None)
+            }),
+        }
+    }
+
+    fn metric_type(&self) -> MetricType {
+        match self {
+            Self::Gauges(_) => MetricType::Gauge,
+            Self::Counters(_) => MetricType::Counter,
+            Self::Histograms(_) => MetricType::Histogram,
+        }
+    }
+}
 
 /// Answers with metrics.
 pub fn respond(request: &HttpRequest, metrics: &Registry) -> Result<HttpResponse, Problem> {

@@ -4,7 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`problem`] | every error as `application/problem+json` |
-//! | [`request`] | request ids, the access log and the audit log, `HEAD` for routes that define only `GET` |
+//! | [`request`] | request ids, the access log, the audit log, request metrics, `HEAD` for routes that define only `GET` |
 //! | [`guard`] | checks of the `Host` and `Origin` headers |
 //! | [`admin_key`] | the credential in a node's data folder |
 //! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |

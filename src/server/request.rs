@@ -1,13 +1,15 @@
-//! Middleware that assigns each request an id, writes the access log, and formats error responses.
+//! Middleware that assigns each request an id, writes the access log, counts it, and formats error responses.
 //!
 //! 1. A request has one id: the client's `X-Request-Id` if that is valid, and otherwise a generated id. The id appears
 //!    in the log, in the response header and in the body of an error response.
 //! 2. Peer routes (`/gossip/`) have no request id, to keep their messages small.
-//! 3. The APIs add what they learn about a request to its [`Details`]. The `log` module writes them.
+//! 3. The APIs add what they learn about a request to its [`Details`]. The `log` module writes them, and
+//!    [`metrics`] counts the request.
 //! 4. If a `GET` request that accepts `text/html` fails, as when a user opens a link, the error is an HTML page. Other
 //!    requests get JSON. No error response is cacheable.
 
 mod log;
+pub mod metrics;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
@@ -26,6 +28,7 @@ use tracing::{Instrument, Span};
 
 use self::log::Outcome;
 pub use self::log::{AUDIT, Action};
+use self::metrics::{Recorder, RequestKind, SentBytes};
 use crate::pool::{Client, Permit};
 use crate::problem::Problem;
 use crate::serve::{Connection, ResponseBody};
@@ -56,12 +59,15 @@ impl Default for Sender {
     }
 }
 
-/// What is known about a request, for the log and the pools.
+/// What is known about a request, for the log, the metrics and the pools.
 #[derive(Debug, Default)]
 pub struct Details {
     id: Option<String>,
     sender: Sender,
     client: Option<Client>,
+    sent: SentBytes,
+    /// The labels of the request in the metrics.
+    pub kind: RequestKind,
     /// The id of the key that the client has proved.
     key: Option<String>,
     /// The id of a key that the client has named, but that was not accepted.
@@ -154,6 +160,9 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     let (status, bytes) = (answer.status().as_u16(), sized(answer.response().body().size()));
     let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
     span.in_scope(|| log::write(answer.request(), &details, Outcome { method, status, bytes, micros }));
+    if let Some(recorder) = answer.request().app_data::<Recorder>() {
+        recorder.record(details.kind, status, micros);
+    }
 
     if let Some(Ok(id)) = details.id.map(HeaderValue::try_from) {
         answer.headers_mut().insert(HEADER, id);
@@ -165,7 +174,7 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
     let has_capitals = !answer.response().extensions().contains::<LowercaseHeaders>();
     answer.response_mut().head_mut().set_camel_case_headers(has_capitals);
-    Ok(answer.map_body(|_, body| ResponseBody { body, _request: in_request }))
+    Ok(answer.map_body(|_, body| ResponseBody { body, sent: details.sent, _request: in_request }))
 }
 
 fn sized(size: BodySize) -> Option<u64> {

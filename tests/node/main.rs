@@ -10,5 +10,6 @@
 mod access;
 mod api;
 mod commands;
+mod monitoring;
 mod replication;
 mod storage;

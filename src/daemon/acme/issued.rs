@@ -5,15 +5,13 @@ use std::io;
 use std::sync::Arc;
 
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_server::certificate::{HTTP, showing};
+use gossip_cdn_server::certificate::{HTTP, showing, validity};
 use gossip_cdn_server::tls::provider;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use yasna::tags::TAG_UTCTIME;
-use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader};
 
 /// A certificate of an authority, with its key.
 #[derive(Debug)]
@@ -31,7 +29,7 @@ impl Issued {
         let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(io::Error::other)?;
         let key = PrivateKeyDer::from_pem_slice(pem).map_err(io::Error::other)?;
         let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(io::Error::other)?;
-        let (from, until) = validity(certified.end_entity_cert().map_err(io::Error::other)?).map_err(io::Error::other)?;
+        let (from, until) = validity(&certified)?;
         Ok(Self { config: showing(certified, HTTP), due: WallTime(until.0 - until.0.saturating_sub(from.0) / 3), until })
     }
 }
@@ -45,23 +43,6 @@ pub(super) fn proof(name: &str, digest: &[u8]) -> io::Result<Arc<ServerConfig>> 
     // `CertifiedKey::from_der` would read the certificate, and refuse its critical extension.
     let key = provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).map_err(io::Error::other)?;
     Ok(showing(CertifiedKey::new(vec![certificate.into()], key), super::CHALLENGE))
-}
-
-/// When a certificate begins and ends: the fifth field of its first field (RFC 5280 section 4.1).
-fn validity(certificate: &[u8]) -> ASN1Result<(WallTime, WallTime)> {
-    let validity = field(&field(certificate, 0)?, 4)?;
-    yasna::parse_der(&validity, |reader| reader.read_sequence(|both| Ok((time(both.next())?, time(both.next())?))))
-}
-
-fn field(sequence: &[u8], index: usize) -> ASN1Result<Vec<u8>> {
-    let fields = yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|field| field.read_der()))?;
-    fields.into_iter().nth(index).ok_or(ASN1Error::new(ASN1ErrorKind::Eof))
-}
-
-fn time(reader: BERReader<'_, '_>) -> ASN1Result<WallTime> {
-    let is_short = reader.lookahead_tag()? == TAG_UTCTIME;
-    let time = if is_short { *reader.read_utctime()?.datetime() } else { *reader.read_generalized_time()?.datetime() };
-    Ok(WallTime(u64::try_from(time.unix_timestamp()).unwrap_or(0) * 1000))
 }
 
 #[cfg(test)]

@@ -2,17 +2,24 @@
 //!
 //! Client traffic is counted as it happens. All other values are read from the protocol core and the store at each
 //! scrape.
+//!
+//! A key may have the right to read metrics and nothing else. So labels show only this node's identity and the names of
+//! its owner's buckets and sites: never an object's key, an access key, a client or another node.
 
+mod counters;
+
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_protocol::Store as _;
-use gossip_cdn_protocol::io::{HistoryStatus, Status};
+use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
-use gossip_cdn_server::exposition;
-use gossip_cdn_service::Service;
+use gossip_cdn_protocol::{MemberState, Store as _, wire};
+use gossip_cdn_server::exposition::{self, Samples};
+use gossip_cdn_server::request::metrics::MAX_BUCKETS;
 use gossip_cdn_service::blobs::Counts;
+use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{DamageCounts, Usage};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -20,6 +27,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::State;
+use crate::admin::members::is_answering;
 use crate::admin::status;
 use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;
@@ -35,7 +43,12 @@ pub(crate) async fn metrics(
 ) -> Result<HttpResponse, HttpError> {
     let status = service.driver.status().await?;
     let mut registry = Registry::with_prefix("gossip_cdn");
+    identity(&mut registry, &state, &status);
+    state.requests.register(&mut registry);
     clients(&mut registry, &service, &state);
+    buckets(&mut registry, &service)?;
+    disk(&mut registry, &service);
+    members(&mut registry, &status, &service.driver.members().await?);
     pools(&mut registry, &service);
     let placement = service.driver.placement().await?;
     gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
@@ -43,6 +56,63 @@ pub(crate) async fn metrics(
     counters(&mut registry, &service, &status);
     misbehaviour(&mut registry, &state, &status);
     exposition::respond(&request, &registry).map_err(HttpError)
+}
+
+/// Which node and which build this is, and when its certificate expires.
+fn identity(registry: &mut Registry, state: &State, status: &Status) {
+    let info = |labels| Samples::Gauges([(labels, 1)].into());
+    let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("protocol", wire::VERSION.to_string())];
+    registry.register("build_info", "Always 1; the labels show the software version and the protocol version", info(build));
+    let node = vec![("id", status.id.to_string())];
+    registry.register("node_info", "Always 1; the label shows the id of this node", info(node));
+    if let Some(expiry) = (state.certificate_expiry)() {
+        let help = "Unix time at which the TLS certificate for clients expires; 0 until one has been obtained";
+        register_gauges(registry, &[("certificate_expiry_timestamp_seconds", help, expiry.0 / 1000)]);
+    }
+}
+
+/// What the first [`MAX_BUCKETS`] buckets of this node's owner hold.
+fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
+    let (mut objects, mut bytes, owner) = (BTreeMap::new(), BTreeMap::new(), service.buckets.owner);
+    for name in service.store.buckets(owner, "", "", MAX_BUCKETS)? {
+        let (usage, labels) = (service.store.bucket_usage(owner, &name)?, vec![("bucket", name)]);
+        objects.insert(labels.clone(), usage.objects);
+        bytes.insert(labels, usage.bytes);
+    }
+    registry.register("bucket_objects", "Objects in each bucket", Samples::Gauges(objects));
+    registry.register("bucket_size_bytes", "Size of each bucket as its quota counts it, without further copies", Samples::Gauges(bytes));
+    Ok(())
+}
+
+/// The file system of the data folder. It is left out if the system cannot tell, so that the other metrics still arrive.
+fn disk(registry: &mut Registry, service: &Service) {
+    let Ok(disk) = service.store.disk() else { return };
+    let gauges = [
+        ("disk_size_bytes", "Size of the file system that holds the data folder", disk.size),
+        ("disk_free_bytes", "Free space on that file system, including the reserve", disk.free),
+        ("disk_reserve_bytes", "Free space that uploads may not use", disk.reserve),
+    ];
+    register_gauges(registry, &gauges);
+}
+
+/// The members and the voters, as this node sees them.
+fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
+    let count = |state: MemberState| members.iter().filter(|view| view.member.shown_state() == state.name()).count() as u64;
+    let states = [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Left];
+    let by_state = states.map(|state| (vec![("state", state.name().to_owned())], count(state)));
+    registry.register(
+        "members",
+        "Members by state, including this node but not forgotten or expelled ones",
+        Samples::Gauges(by_state.into()),
+    );
+    let voters = &status.history.epoch.voters;
+    let live = members.iter().filter(|view| is_answering(view) && voters.contains(&view.member.id)).count();
+    let gauges = [
+        ("voters_live", "Voters that are alive; strong buckets need more than half of all voters", live as u64),
+        ("is_voter", "1 while this node is a voter", voters.contains(&status.id).into()),
+        ("is_coordinator", "1 while this node is the leader that orders writes", (status.history.coordinator == Some(status.id)).into()),
+    ];
+    register_gauges(registry, &gauges);
 }
 
 /// The traffic between clients and this node.
@@ -91,7 +161,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, status: &St
         ("scrub_bad", "Damaged payloads found by the current or last scrub", scrub.bad),
         ("scrub_records_bad", "Damaged records found by the last scrub", scrub.records_bad),
         (
-            "scrub_finished_seconds",
+            "scrub_finished_timestamp_seconds",
             "Unix time at which the last scrub finished; 0 if none has finished",
             scrub.finished.unwrap_or_default() / 1000,
         ),
@@ -140,8 +210,7 @@ fn counters(registry: &mut Registry, service: &Service, status: &Status) {
         ("payloads_replaced", "Damaged payloads replaced with an intact copy from another node", replaced),
         ("records_found_damaged", "Records found damaged at startup", records),
     ];
-    let named = status::named(&status.counters);
-    let of_core = named.iter().map(|(name, &value)| (name.as_str(), "Peer protocol counter, also shown in /status", value));
+    let of_core = counters::of_core(status.counters);
     for (name, help, value) in of_store.into_iter().chain(of_core).chain(status::transfers(&service.store.traffic())) {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);

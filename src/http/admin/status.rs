@@ -174,7 +174,7 @@ pub(crate) fn transfers(traffic: &TrafficCounts) -> [(&'static str, &'static str
     ]
 }
 
-/// The counters of the core with their names in JSON and metrics.
-pub(crate) fn named(counters: &Counters) -> BTreeMap<String, u64> {
+/// The counters of the core with their names in JSON.
+fn named(counters: &Counters) -> BTreeMap<String, u64> {
     serde_json::to_value(counters).and_then(serde_json::from_value).unwrap_or_default()
 }

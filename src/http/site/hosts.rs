@@ -12,6 +12,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::guard;
 use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::request::{metrics, note};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::barriers::Freshness;
 
@@ -19,12 +20,13 @@ use crate::auth::may::Target as _;
 use crate::blobs::download;
 use crate::buckets::keys::KeyPath;
 use crate::errors::HttpError;
-use crate::{auth, page};
+use crate::{auth, operations, page};
 
 /// A request to the name of a bucket.
 pub struct Site<'request> {
     request: &'request HttpRequest,
     service: &'request Data<Service>,
+    name: &'request str,
     bucket: &'request str,
 }
 
@@ -32,12 +34,18 @@ impl<'request> Site<'request> {
     /// `None` if the request names another host.
     pub fn of(request: &'request HttpRequest) -> Option<Self> {
         let service = request.app_data::<Data<Service>>().filter(|service| !service.settings.sites.is_empty())?;
-        Some(Self { request, service, bucket: service.settings.sites.get(&guard::host_name(request.head())?)? })
+        let (name, bucket) = service.settings.sites.get_key_value(&guard::host_name(request.head())?)?;
+        Some(Self { request, service, name, bucket })
     }
 
     /// Answers the request from the bucket.
     pub async fn serve(self) -> HttpResponse {
-        answer(self.request, self.service, self.bucket).await.unwrap_or_else(HttpResponse::from_error)
+        let Self { request, service, name, bucket } = self;
+        note(request, |details| details.kind = operations::on_file("site", request.method()));
+        metrics::count_for_site(request, name);
+        let answer = answer(request, service, bucket).await.unwrap_or_else(HttpResponse::from_error);
+        operations::count_bytes(request, answer.status());
+        answer
     }
 }
 

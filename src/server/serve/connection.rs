@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep_until};
 use super::read_ahead::ReadAhead;
 use super::{HEAD_TIMEOUT, KEEP_ALIVE};
 use crate::pool::{Client, Permit};
+use crate::request::metrics::SentBytes;
 
 /// How long a connection may be outside a request. The timers of actix-web normally expire earlier, but they miss some
 /// states, such as a chunked body that continues after its response.
@@ -59,6 +60,8 @@ pub(crate) struct Connection {
     /// The permit of the current request, once it is admitted.
     pub(crate) permit: RefCell<Option<Permit>>,
     pub(crate) read_ahead: Rc<ReadAhead>,
+    /// The bytes that were read of the current request's body.
+    pub(crate) body_bytes: Cell<u64>,
     is_in_request: Cell<bool>,
     /// When the connection was accepted, or its last response ended.
     since: Cell<Instant>,
@@ -119,6 +122,7 @@ impl Connection {
             client: Cell::new(client),
             permit: RefCell::default(),
             read_ahead: Rc::default(),
+            body_bytes: Cell::new(0),
             is_in_request: Cell::new(false),
             since: Cell::new(Instant::now()),
             head_bytes: Cell::new(0),
@@ -142,6 +146,7 @@ impl Connection {
     /// Marks the start of a request, which lasts until the result is dropped.
     pub(crate) fn begin_request(self: &Rc<Self>) -> InRequest {
         self.is_in_request.set(true);
+        self.body_bytes.set(0);
         InRequest(Rc::clone(self))
     }
 
@@ -183,6 +188,7 @@ impl Drop for InRequest {
 /// The body of a response. Its request is in progress until the server drops it.
 pub struct ResponseBody<B> {
     pub(crate) body: B,
+    pub(crate) sent: SentBytes,
     pub(crate) _request: Option<InRequest>,
 }
 
@@ -194,7 +200,11 @@ impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
     }
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        Pin::new(&mut self.get_mut().body).poll_next(context)
+        let Self { body, sent, .. } = self.get_mut();
+        Pin::new(body).poll_next(context).map_ok(|chunk| {
+            sent.add(chunk.len());
+            chunk
+        })
     }
 }
 

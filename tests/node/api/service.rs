@@ -99,7 +99,8 @@ fn metrics_are_text_for_prometheus_and_their_counters_move() {
             let (series, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("{line}"));
             assert!(series.starts_with("gossip_cdn_") && value.parse::<f64>().is_ok(), "{line}");
             let name = series.split('{').next().unwrap();
-            let family = name.strip_suffix(end).unwrap_or(name);
+            let is_histogram = name.starts_with("gossip_cdn_request_duration_seconds_");
+            let family = if is_histogram { name.rsplit_once('_').unwrap().0 } else { name.strip_suffix(end).unwrap_or(name) };
             assert!(text.contains(&format!("# TYPE {family} ")) && text.contains(&format!("# HELP {family} ")), "{line}");
         }
     }

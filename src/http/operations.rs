@@ -1,0 +1,61 @@
+//! Names the operation and the bucket of a request for the metrics.
+//!
+//! The operations are coarser than the routes, so that a dashboard stays valid when routes are added. They follow from
+//! the method and the path alone, so a request that is refused before it reaches a route has its operation too.
+
+use actix_web::http::{Method, StatusCode};
+use actix_web::{HttpMessage as _, HttpRequest};
+use gossip_cdn_runtime::gossip;
+use gossip_cdn_schema::keys::split;
+use gossip_cdn_schema::links::is_payload;
+use gossip_cdn_server::request::metrics::{self, RequestKind};
+
+use crate::auth::service_of;
+use crate::buckets::keys::KeyPath;
+
+/// The kind of a request to the native API, or of a call from another node.
+pub fn kind_of(request: &HttpRequest) -> RequestKind {
+    let (method, path) = (request.method(), request.path());
+    if let Some(call) = path.strip_prefix("/gossip/") {
+        let known = gossip::route_names().find(|name| *name == call);
+        return known.map_or(RequestKind::other("peer"), |operation| RequestKind { api: "peer", operation });
+    }
+    let is_upload = || match *method {
+        Method::PUT => path.rfind('/') == Some(0),
+        Method::POST => path == "/blobs",
+        _ => false,
+    };
+    if is_payload(path) || split(path).is_some() || is_upload() {
+        return on_file("http", method);
+    }
+    let operation = match path.strip_prefix("/-").unwrap_or(path).split('/').nth(1).unwrap_or_default() {
+        "blobs" | "buckets" if method.is_safe() => "list",
+        "messages" => "messages",
+        "healthz" | "readyz" | "metrics" => "monitoring",
+        "" | "assets" => "page",
+        _ => return RequestKind::other("http"),
+    };
+    RequestKind { api: "http", operation }
+}
+
+/// The kind of a request for a file or a folder.
+pub(crate) fn on_file(api: &'static str, method: &Method) -> RequestKind {
+    let operation = match *method {
+        Method::GET => "download",
+        Method::HEAD => "head",
+        Method::PUT | Method::POST => "upload",
+        Method::DELETE => "delete",
+        _ => return RequestKind::other(api),
+    };
+    RequestKind { api, operation }
+}
+
+/// Counts the bytes of an answered request for the bucket in its path, if that belongs to this node's owner.
+pub(crate) fn count_bytes(request: &HttpRequest, status: StatusCode) {
+    let Some(path) = request.extensions_mut().remove::<KeyPath>() else { return };
+    // Two requests succeed although there is no such bucket: a preflight, and `PUT /NAME`, which uploads a blob.
+    let is_in_bucket = request.method() == Method::GET || request.method() == Method::PUT && !path.key.is_empty();
+    if is_in_bucket && service_of(request).is_ok_and(|service| service.buckets.owner == path.owner) {
+        metrics::count_for_bucket(request, status, &path.bucket);
+    }
+}

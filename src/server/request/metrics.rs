@@ -1,0 +1,259 @@
+//! Counts requests, their duration and their bytes for `/metrics`.
+//!
+//! 1. Each worker thread counts in tables of its own, and a scrape adds them up. So workers never wait for each other,
+//!    and only the first request of a kind allocates memory.
+//! 2. A client cannot choose a label. The API and the operation are constants in the code, and a bucket is named only
+//!    after a request to it has succeeded. At most [`MAX_BUCKETS`] buckets are named; later ones share [`OVERFLOW`].
+//! 3. The bytes of a response are counted as they are sent, so an aborted download does not count in full.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::HttpRequest;
+use actix_web::http::StatusCode;
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+
+use super::note;
+use crate::exposition::{Labels, Samples};
+use crate::serve::Connection;
+
+/// Most buckets that have series of their own. A guess: a few thousand series are little for Prometheus.
+pub const MAX_BUCKETS: usize = 1000;
+/// The label of all further buckets. It is not a valid bucket name.
+const OVERFLOW: &str = "_other";
+/// The upper bounds of the histogram of durations, in microseconds: from a cached read to a large upload.
+const BOUNDS: [u64; 12] = [250, 1000, 2500, 10_000, 25_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000, 60_000_000, u64::MAX];
+
+/// What kind of request this is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RequestKind {
+    /// The API that answers it.
+    pub api: &'static str,
+    /// What it asks for.
+    pub operation: &'static str,
+}
+
+impl RequestKind {
+    /// A request to that API for an unknown operation, or for one that has no name of its own.
+    pub const fn other(api: &'static str) -> Self {
+        Self { api, operation: "other" }
+    }
+
+    fn labels(self, status: (&'static str, String)) -> Labels {
+        vec![("api", self.api.to_owned()), ("operation", self.operation.to_owned()), status]
+    }
+}
+
+impl Default for RequestKind {
+    fn default() -> Self {
+        Self::other("http")
+    }
+}
+
+/// The counts of all workers of a server.
+#[derive(Debug, Clone, Default)]
+pub struct RequestMetrics(Arc<Mutex<Shared>>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    workers: Vec<Arc<Mutex<Tables>>>,
+    /// The buckets that have series of their own.
+    buckets: BTreeSet<String>,
+}
+
+/// Counts the requests of one worker. Add it to the data of that worker's application.
+#[derive(Debug)]
+pub struct Recorder {
+    tables: Arc<Mutex<Tables>>,
+    all: RequestMetrics,
+}
+
+#[derive(Debug, Default)]
+struct Tables {
+    /// By kind and status.
+    requests: BTreeMap<(RequestKind, u16), Durations>,
+    buckets: BTreeMap<String, BucketBytes>,
+    /// The bytes sent, by the host names in the node's configuration.
+    sites: BTreeMap<String, Counter>,
+}
+
+#[derive(Debug, Default, Clone)]
+struct BucketBytes {
+    received: Counter,
+    sent: Counter,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+struct Durations {
+    /// The number of requests for each of [`BOUNDS`]; not cumulative.
+    counts: [u64; BOUNDS.len()],
+    micros: u64,
+}
+
+/// The counters to which the body of a response adds its bytes.
+#[derive(Debug, Default)]
+pub(crate) struct SentBytes {
+    bucket: Option<Counter>,
+    site: Option<Counter>,
+}
+
+impl SentBytes {
+    pub(crate) fn add(&self, bytes: usize) {
+        for counter in self.bucket.iter().chain(&self.site) {
+            counter.inc_by(bytes as u64);
+        }
+    }
+}
+
+/// Counts the bodies of a request and of its response for a bucket, if the request has succeeded.
+pub fn count_for_bucket(request: &HttpRequest, status: StatusCode, bucket: &str) {
+    let Some(recorder) = request.app_data::<Recorder>().filter(|_| status.is_success()) else { return };
+    let BucketBytes { received, sent } = recorder.bucket(bucket);
+    received.inc_by(request.conn_data::<Rc<Connection>>().map_or(0, |connection| connection.body_bytes.get()));
+    note(request, |details| details.sent.bucket = Some(sent));
+}
+
+/// Counts the body of a response for a site. The name must come from the node's configuration.
+pub fn count_for_site(request: &HttpRequest, site: &str) {
+    let Some(recorder) = request.app_data::<Recorder>() else { return };
+    let mut tables = recorder.tables.lock();
+    let sent = tables.sites.get(site).cloned().unwrap_or_else(|| tables.sites.entry(site.to_owned()).or_default().clone());
+    note(request, |details| details.sent.site = Some(sent));
+}
+
+impl Recorder {
+    /// Counts a request whose response headers were ready after `micros`.
+    pub(super) fn record(&self, kind: RequestKind, status: u16, micros: u64) {
+        let mut tables = self.tables.lock();
+        let durations = tables.requests.entry((kind, status)).or_default();
+        durations.counts[BOUNDS.partition_point(|bound| *bound < micros)] += 1;
+        durations.micros = durations.micros.saturating_add(micros);
+    }
+
+    fn bucket(&self, name: &str) -> BucketBytes {
+        let mut tables = self.tables.lock();
+        if let Some(bytes) = tables.buckets.get(name).or_else(|| tables.buckets.get(OVERFLOW)) {
+            return bytes.clone();
+        }
+        let mut shared = self.all.0.lock();
+        if shared.buckets.len() < MAX_BUCKETS {
+            shared.buckets.insert(name.to_owned());
+        }
+        if shared.buckets.contains(name) {
+            return tables.buckets.entry(name.to_owned()).or_default().clone();
+        }
+        // The list is final now. With a copy of it, this worker never needs the shared lock again.
+        for named in &shared.buckets {
+            tables.buckets.entry(named.clone()).or_default();
+        }
+        tables.buckets.entry(OVERFLOW.to_owned()).or_default().clone()
+    }
+}
+
+impl RequestMetrics {
+    /// A recorder for a new worker.
+    pub fn recorder(&self) -> Recorder {
+        let tables = Arc::default();
+        self.0.lock().workers.push(Arc::clone(&tables));
+        Recorder { tables, all: self.clone() }
+    }
+
+    /// Adds the present counts of all workers to a registry.
+    pub fn register(&self, registry: &mut Registry) {
+        let (requests, durations) = self.requests();
+        registry.register("requests", "Answered requests, by API, operation and HTTP status", requests);
+        registry.register("request_duration_seconds", "Time from the headers of a request to the headers of its response", durations);
+        let received = self.sum("bucket", |tables| tables.buckets.iter().map(|(name, bytes)| (name, &bytes.received)).collect());
+        registry.register("bucket_received_bytes", "Bytes in the bodies of successful requests, by bucket", received);
+        let sent = self.sum("bucket", |tables| tables.buckets.iter().map(|(name, bytes)| (name, &bytes.sent)).collect());
+        registry.register("bucket_sent_bytes", "Bytes sent in the bodies of successful responses, by bucket", sent);
+        let sent = self.sum("site", |tables| tables.sites.iter().collect());
+        registry.register("site_sent_bytes", "Bytes sent in the bodies of all responses, by the host name of the site", sent);
+    }
+
+    /// Visits the tables of each worker. The shared lock is released first, because a worker takes it after its own.
+    fn visit(&self, mut visit: impl FnMut(&Tables)) {
+        let workers = self.0.lock().workers.clone();
+        workers.iter().for_each(|tables| visit(&tables.lock()));
+    }
+
+    /// The counts by status, and the durations by class of status, because each histogram has many series.
+    fn requests(&self) -> (Samples, Samples) {
+        let mut rows = Vec::new();
+        self.visit(|tables| rows.extend(tables.requests.iter().map(|(key, durations)| (*key, *durations))));
+        let (mut counts, mut histograms) = (BTreeMap::new(), BTreeMap::new());
+        let empty = BOUNDS.map(|bound| (if bound == u64::MAX { f64::INFINITY } else { seconds(bound) }, 0));
+        for ((kind, status), durations) in rows {
+            *counts.entry(kind.labels(("status", status.to_string()))).or_default() += durations.counts.iter().sum::<u64>();
+            let labels = kind.labels(("status_class", format!("{}xx", status / 100)));
+            let (sum, intervals) = histograms.entry(labels).or_insert_with(|| (0.0, empty.to_vec()));
+            *sum += seconds(durations.micros);
+            intervals.iter_mut().zip(durations.counts).for_each(|((_, total), count)| *total += count);
+        }
+        (Samples::Counters(counts), Samples::Histograms(histograms))
+    }
+
+    fn sum(&self, label: &'static str, counters: fn(&Tables) -> Vec<(&String, &Counter)>) -> Samples {
+        let mut sums = BTreeMap::new();
+        self.visit(|tables| {
+            for (name, counter) in counters(tables) {
+                *sums.entry(vec![(label, name.clone())]).or_default() += counter.get();
+            }
+        });
+        Samples::Counters(sums)
+    }
+}
+
+fn seconds(micros: u64) -> f64 {
+    micros as f64 / 1e6
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(metrics: &RequestMetrics) -> String {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        metrics.register(&mut registry);
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        text
+    }
+
+    #[test]
+    fn a_scrape_adds_up_the_workers_and_a_bound_belongs_to_its_own_interval() {
+        let metrics = RequestMetrics::default();
+        for (status, micros) in [(200, 250), (206, 251), (200, 100_000_000)] {
+            metrics.recorder().record(RequestKind::other("s3"), status, micros);
+        }
+        let text = text(&metrics).replace("api=\"s3\",operation=\"other\",", "");
+        for line in [
+            "requests_total{status=\"200\"} 2\n",
+            "requests_total{status=\"206\"} 1\n",
+            "_bucket{le=\"0.00025\",status_class=\"2xx\"} 1\n",
+            "_bucket{le=\"60.0\",status_class=\"2xx\"} 2\n",
+            "_bucket{le=\"+Inf\",status_class=\"2xx\"} 3\n",
+            "_count{status_class=\"2xx\"} 3\n",
+            "_sum{status_class=\"2xx\"} 100.0005",
+        ] {
+            assert!(text.contains(line), "{line} in {text}");
+        }
+    }
+
+    #[test]
+    fn all_workers_name_the_same_limited_set_of_buckets() {
+        let metrics = RequestMetrics::default();
+        let (first, second) = (metrics.recorder(), metrics.recorder());
+        for number in 0..MAX_BUCKETS + 5 {
+            first.bucket(&format!("b{number}")).sent.inc();
+        }
+        for name in ["late", "b7", "later"] {
+            second.bucket(name).sent.inc();
+        }
+        let text = text(&metrics);
+        assert_eq!(text.matches("bucket_sent_bytes_total{").count(), MAX_BUCKETS + 1);
+        assert!(text.contains("sent_bytes_total{bucket=\"b7\"} 2\n") && text.contains("sent_bytes_total{bucket=\"_other\"} 7\n"));
+    }
+}
