@@ -1,0 +1,170 @@
+//! Tests the metrics of requests, buckets, voters and certificates, and that the files in `deploy/` fit them.
+
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use gossip_cdn_cluster::{Network, Node, eventually, key_id, noise, send};
+
+use crate::access::tls::certify;
+
+const SITE: (&str, &str) = ("host", "www.example.org");
+/// This header sends a request to the S3 API.
+const S3: (&str, &str) = ("x-amz-content-sha256", "UNSIGNED-PAYLOAD");
+
+/// The value of a series, whose name is given without the prefix.
+fn value(node: &Node, series: &str) -> u64 {
+    let (text, start) = (node.read("/metrics").text(), format!("gossip_cdn_{series} "));
+    text.lines().find_map(|line| line.strip_prefix(&start)).unwrap_or_else(|| panic!("{series} in {text}")).parse().unwrap()
+}
+
+fn requests(node: &Node, api: &str, operation: &str, status: u16) -> u64 {
+    value(node, &format!(r#"requests_total{{api="{api}",operation="{operation}",status="{status}"}}"#))
+}
+
+/// A node with a certificate and a site, which has answered some requests. So it has every metric.
+fn node_in_use(folder: &std::path::Path) -> Node {
+    let [certificate, key] = ["certificate.pem", "key.pem"].map(|name| folder.join(name));
+    certify(&certificate, &key);
+    let (certificate, key) = (certificate.to_str().unwrap(), key.to_str().unwrap());
+    let node = Node::start(&["--tls-cert", certificate, "--tls-key", key, "--no-bootstrap", "--host", "www.example.org=site"]);
+    assert_eq!(node.put("/site/a", &[1; 1000]).status, 201);
+    assert_eq!(node.get_with("/a", &[SITE]).status, 200);
+    node
+}
+
+#[test]
+fn requests_are_counted_by_api_operation_and_status_and_bytes_by_bucket_and_site() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_in_use(folder.path());
+    node.put_with("/site/b", &[S3], &[2; 200]);
+    node.get_with("/site/b", &[S3]);
+    node.get_with("/site/none", &[S3]);
+    node.get_with("/site/a", &[("range", "bytes=0-29")]);
+    node.head("/site/a");
+    let missing = node.get_with("/none", &[SITE]).body.len() as u64;
+    for path in ["/blobs", "/", "/healthz", "/status"] {
+        node.get(path);
+    }
+    node.put("/A_b.txt", b"outside buckets");
+    for (api, operation, status) in [
+        ("http", "download", 206),
+        ("http", "head", 200),
+        ("http", "list", 200),
+        ("http", "page", 200),
+        ("s3", "PutObject", 200),
+        ("s3", "GetObject", 200),
+        ("s3", "GetObject", 404),
+        ("site", "download", 200),
+        ("site", "download", 404),
+    ] {
+        assert_eq!(requests(&node, api, operation, status), 1, "{api} {operation} {status}");
+    }
+    assert_eq!(requests(&node, "http", "upload", 201), 2);
+    assert_eq!(value(&node, r#"request_duration_seconds_count{api="s3",operation="GetObject",status_class="4xx"}"#), 1);
+    assert_eq!(value(&node, r#"bucket_received_bytes_total{bucket="site"}"#), 1200);
+    let upload_response = format!("{}\n", node.url("/site/a")).len() as u64;
+    assert_eq!(value(&node, r#"bucket_sent_bytes_total{bucket="site"}"#), 1230 + upload_response);
+    assert_eq!(value(&node, r#"site_sent_bytes_total{site="www.example.org"}"#), 1000 + missing);
+    assert_eq!(value(&node, r#"bucket_objects{bucket="site"}"#), 2);
+}
+
+#[test]
+fn an_aborted_download_counts_only_what_was_sent() {
+    let (node, size) = (Node::alone(), 32 << 20);
+    node.put("/videos/a", &noise(size, 1));
+    let mut stream = TcpStream::connect(node.server.authority()).unwrap();
+    stream.write_all(b"GET /videos/a HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    stream.read_exact(&mut [0; 2000]).unwrap();
+    drop(stream);
+    assert!((1000..size as u64).contains(&value(&node, r#"bucket_sent_bytes_total{bucket="videos"}"#)));
+}
+
+#[test]
+fn strangers_choose_no_label_and_a_key_for_metrics_learns_only_the_names_of_buckets() {
+    let node = Node::locked_with(&["--host", "www.example.org=app"]);
+    let (writer, watcher) = (node.issue(&["read,write"]), node.issue(&["metrics"]));
+    assert_eq!(node.ask(&writer, "PUT", "/app/marker").status, 201);
+    // This names a blob, although it looks like a bucket.
+    assert_eq!(node.ask(&writer, "PUT", "/marker").status, 201);
+    assert_eq!(node.ask(&writer, "GET", "/marker/a").status, 404);
+    let preflight = [("origin", "http://marker.example"), ("access-control-request-method", "GET")];
+    for path in ["/marker", "/marker/a", "/app/marker?marker", "/gossip/marker", "/-/marker", "/blobs/marker", "/~marker/marker/a"] {
+        for headers in [&[][..], &[S3], &[SITE], &[("host", "marker.example")], &preflight, &[("authorization", "Bearer marker:marker")]] {
+            for method in ["GET", "OPTIONS", "DELETE"] {
+                send(method, &node.url(path), headers, None);
+            }
+        }
+    }
+    gossip_cdn_cluster::send_raw(node.server.authority(), b"marker / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    let text = node.ask(&watcher, "GET", "/metrics").text();
+    assert!(text.contains(r#"gossip_cdn_bucket_objects{bucket="app"} 1"#), "{text}");
+    for secret in ["marker", key_id(&writer), "127.0.0.1"] {
+        assert!(!text.contains(secret), "{secret} in {text}");
+    }
+}
+
+#[test]
+fn a_dead_voter_shows_in_the_metrics_of_the_other() {
+    let mut network = Network::voting(2);
+    network.nodes[1].server.kill();
+    let node = &network.nodes[0];
+    eventually("it is missed", || value(node, r#"members{state="alive"}"#) == 1);
+    assert_eq!(["voters", "voters_live", "is_voter"].map(|series| value(node, series)), [2, 1, 1]);
+    assert!(node.get("/metrics").text().contains(r#"requests_total{api="peer""#));
+}
+
+#[test]
+fn the_expiry_is_that_of_the_certificate_in_use() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_in_use(folder.path());
+    let hours_left = || {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        (value(&node, "certificate_expiry_timestamp_seconds") - now).div_ceil(3600)
+    };
+    assert_eq!(hours_left(), 48);
+    let renew = ["x509", "-in", "certificate.pem", "-key", "key.pem", "-days", "5", "-out", "certificate.pem"];
+    assert!(Command::new("openssl").args(renew).current_dir(folder.path()).status().unwrap().success());
+    assert_eq!(hours_left(), 120);
+    assert!(!Node::alone().get("/metrics").text().contains("certificate_expiry"));
+}
+
+#[test]
+fn promtool_accepts_the_metrics_and_each_has_a_help_text_of_its_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = node_in_use(folder.path()).get("/metrics").text();
+    let mut command = Command::new("promtool");
+    let mut promtool = command.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    promtool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+    let output = promtool.wait_with_output().unwrap();
+    assert!(output.status.success() && output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
+    let mut seen = BTreeSet::new();
+    for (name, help) in text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')) {
+        assert!(seen.insert(help), "{name} has the help text of another metric");
+    }
+}
+
+#[test]
+fn every_metric_in_the_alert_rules_and_the_dashboard_exists() {
+    let (rules, dashboard) = (include_str!("../../deploy/prometheus/alerts.yml"), include_str!("../../deploy/grafana/dashboard.json"));
+    serde_json::from_str::<serde_json::Value>(dashboard).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let (node, mut text) = (node_in_use(folder.path()), String::new());
+    eventually("the files are counted", || {
+        text = node.get("/metrics").text();
+        text.contains("gossip_cdn_files{")
+    });
+    let exported: BTreeSet<&str> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
+    for file in [rules, dashboard] {
+        let words = file.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+        let named: BTreeSet<&str> = words.filter(|word| word.starts_with("gossip_cdn_")).collect();
+        assert!(!named.is_empty());
+        assert_eq!(Vec::from_iter(named.difference(&exported)), [&""; 0]);
+        // A misspelt state would match nothing, and its alert would never fire.
+        for state in file.replace('\\', "").split("state=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
+            assert!(text.contains(&format!("{{state=\"{state}\"}}")), "{state}");
+        }
+    }
+}
