@@ -308,12 +308,14 @@ fn object_store(shown: &Value) -> Option<Finding> {
 fn disk(status: Result<&Value, &CommandError>) -> Finding {
     let number = |name| status.ok().and_then(|status| status["disk"][name].as_u64());
     let Some(free) = number("free") else { return Finding::unknown("disk", "the node does not report its free space") };
-    let reserve = number("reserve").unwrap_or(0);
-    let detail = format!("{} free, of which {} are kept in reserve", bytes(free), bytes(reserve));
+    let [reserve, headroom] = ["reserve", "headroom"].map(|name| number(name).unwrap_or(0));
+    let detail = format!("{} free, of which {} are kept for metadata and {} in reserve", bytes(free), bytes(headroom), bytes(reserve));
     let remedy = "delete blobs, or give the data folder a larger disk; --reserve sets how much stays free";
     if free <= reserve {
+        Finding::fault("disk", format!("{detail}: uploads are refused, and the node misses writes made at other nodes"), remedy)
+    } else if free <= reserve.saturating_add(headroom) {
         Finding::fault("disk", format!("{detail}: uploads are refused"), remedy)
-    } else if free < reserve.saturating_mul(2) {
+    } else if free < reserve.saturating_mul(2).saturating_add(headroom) {
         Finding::warning("disk", detail, remedy)
     } else {
         Finding::fine("disk", detail)

@@ -152,7 +152,7 @@ pub struct NodeConfig {
     pub client_timeout: ClientTimeout,
     /// Disk space kept free.
     pub reserve: Reserve,
-    /// Most bytes of payloads; if `None`, only the reserve limits them.
+    /// Most bytes of payloads; if `None`, only the disk limits them.
     pub space: Option<u64>,
     /// The object store behind the disk.
     pub remote_tier: Option<RemoteTierConfig>,

@@ -170,8 +170,10 @@ pub struct ForkResponse {
 pub struct Disk {
     /// The free space in bytes, including the reserve.
     pub free: u64,
-    /// The reserved space in bytes, which uploads may not use.
+    /// The reserved space in bytes, which only deletes and the log of ordered writes may use.
     pub reserve: u64,
+    /// The space in bytes above the reserve that is kept for metadata and messages. Uploads may not use it.
+    pub headroom: u64,
 }
 
 /// Counts of corrupted data. A payload that does not match its hash is treated as missing and is fetched again.

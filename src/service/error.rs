@@ -67,7 +67,7 @@ pub enum Error {
     BodyStalled(ClientTimeout),
     /// The body ended early, for a reason that only the log gets.
     BodyCut(String),
-    /// The disk has no space left except the reserve.
+    /// The disk has no space left for payloads.
     DiskFull,
     /// The network has no capacity for the upload.
     NoPlace(NoPlace),

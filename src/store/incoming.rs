@@ -235,14 +235,16 @@ impl Part {
         let (ranges, tree) = (chunks(&self.range), BaoTree::new(*size, BLOCK));
         let outboard = outboard.file.try_clone().map_err(ReceiveError::Local)?;
         let mut outboard = PostOrderOutboard { root: hash.0.into(), tree, data: outboard };
-        let mut room = self.range.start;
+        let (mut claimed_until, mut room) = (self.range.start, None);
         for item in DecodeResponseIter::new(hash.0.into(), tree, BufReader::with_capacity(64 << 10, encoded), &ranges) {
             match item.map_err(|error| self.received(&error))? {
                 BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair).map_err(ReceiveError::Local)?,
                 BaoContentItem::Leaf(leaf) => {
-                    if leaf.offset >= room {
-                        self.shared.require_room(ROOM_STEP).map_err(ReceiveError::Local)?;
-                        room = leaf.offset.saturating_add(ROOM_STEP);
+                    if leaf.offset >= claimed_until {
+                        let step = ROOM_STEP.min(size.saturating_sub(leaf.offset));
+                        drop(room.take());
+                        room = Some(self.shared.claim_room(step).map_err(ReceiveError::Local)?);
+                        claimed_until = leaf.offset + step;
                     }
                     if self.take(&leaf)? {
                         return Ok(());

@@ -148,9 +148,9 @@ pub struct Options {
     pub cluster: String,
     /// Memory for the database's pages, in bytes.
     pub cache_bytes: usize,
-    /// Disk space that uploads leave free.
+    /// Disk space that records and messages leave free. Payloads leave more: see [`Disk::headroom`].
     pub reserve: Reserve,
-    /// Most bytes of payloads; if `None`, only the reserve limits them.
+    /// Most bytes of payloads; if `None`, only the disk limits them.
     pub space: Option<u64>,
     /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
@@ -258,10 +258,12 @@ impl Usage {
 pub struct Disk {
     /// All its bytes.
     pub size: u64,
-    /// Bytes free, the reserve included.
+    /// Bytes free, the reserve and the headroom included.
     pub free: u64,
-    /// Bytes that uploads leave free.
+    /// Bytes that records and messages leave free.
     pub reserve: u64,
+    /// Bytes above the reserve that payloads leave free for records and messages. None if there is no reserve.
+    pub headroom: u64,
 }
 
 /// A period in which no queued request is lost. It ends when the store fails and is opened again.
@@ -291,6 +293,10 @@ struct Shared {
     remote: OnceLock<Arc<remote::RemoteLink>>,
     /// Bytes that the journal has and the tables do not.
     journal_backlog: AtomicU64,
+    /// Most bytes by which the tables grow when they take the backlog.
+    owed: AtomicU64,
+    /// Bytes that are about to be written to payload files.
+    claimed: AtomicU64,
     /// Whether a background checkpoint is running.
     is_checkpointing: AtomicBool,
     /// How often the store was reopened since the start. Requests queued in one generation are not written in a later
@@ -431,7 +437,7 @@ impl Store {
     }
 
     /// Takes a small payload from a peer. It is durable when this returns, unless nothing names or pins it. Like an upload,
-    /// it fails with [`io::ErrorKind::StorageFull`] if it would touch the reserve.
+    /// it fails with [`io::ErrorKind::StorageFull`] if the disk has no room for it.
     pub async fn put_verified(&self, hash: ContentHash, bytes: Bytes) -> Result<(), PutError> {
         if bytes.len() > INLINE_MAX {
             return Err(PutError::TooLarge);

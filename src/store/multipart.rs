@@ -201,7 +201,7 @@ impl Multipart {
 }
 
 impl PartWriter {
-    /// Takes the next bytes. Fails with [`io::ErrorKind::StorageFull`] if they would touch the reserve.
+    /// Takes the next bytes. Fails with [`io::ErrorKind::StorageFull`] if there is no room for them.
     pub async fn write(mut self: Box<Self>, mut bytes: &[u8]) -> io::Result<Box<Self>> {
         while let Some((head, rest)) = bytes.split_at_checked(BLOCK - self.collected.len()) {
             self.collected.extend_from_slice(head);
@@ -233,7 +233,7 @@ impl PartWriter {
     }
 
     fn spill(&mut self) -> io::Result<()> {
-        self.upload.store.shared.require_room(self.collected.len() as u64)?;
+        let _room = self.upload.store.shared.claim_room(self.collected.len() as u64)?;
         // A part is read again soon, so it goes through the page cache.
         self.file.file.write_all_at(&self.collected, self.hasher.count())?;
         self.hasher.update(&self.collected);

@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::{Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::ItemHasher;
+use gossip_cdn_protocol::model::layout::Layout;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
@@ -38,13 +39,14 @@ use super::payloads::damage::Damages;
 use super::payloads::hot::Hot;
 use super::payloads::pins::Pins;
 use super::payloads::verified::Verified;
+use super::space::SpaceState;
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
 use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::Committer;
 use super::writer::queue::{Queue, Request};
-use super::{Identity, NewKey, OpenError, Options, Shared, Usage, bucket_usage, history, multipart, unless_damaged};
+use super::{Identity, NewKey, OpenError, Options, Shared, Usage, bucket_usage, history, multipart, reserve, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -70,6 +72,8 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
     unless_damaged(|| check_entry(&view()?, &identity, &options)).map_err(refused)??;
     let identity = if options.new_key == Some(NewKey::Rotated) { rotated(identity, options.fresh_key)? } else { identity };
     let invited = invited(&identity, options.entry.as_ref())?;
+    let layout: Option<Layout> = unless_damaged(|| view()?.meta(tables::LAYOUT)).map_err(refused)?;
+    let offered = layout.and_then(|layout| Some(layout.offers.get(&identity.id)?.space)).unwrap_or(0);
     let damages = Damages::default();
     damages.count(|counts| counts.records += damaged as u64);
     let (queue, requests) = Queue::new();
@@ -82,6 +86,8 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         damages,
         opened: tokio::time::Instant::now(),
         journal_backlog: bytes.into(),
+        owed: reserve::growth(bytes, 0).into(),
+        claimed: 0.into(),
         is_checkpointing: false.into(),
         usage: Mutex::new(usage.unwrap_or_default()),
         unfinished: Mutex::new(at(dir, multipart::count_unfinished(&folder.uploads()))?),
@@ -89,7 +95,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),
         block_budget: Arc::new(tokio::sync::Semaphore::new(crate::upload::BLOCK_BUDGET)),
-        space: Default::default(),
+        space: SpaceState::new(offered),
         remote: Default::default(),
         commits: 0.into(),
         generations: 0.into(),
@@ -121,6 +127,7 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
     let FolderContent { journal, bytes, recent, damaged, summary } = unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher))?;
     shared.recent.restart(recent);
     shared.journal_backlog.store(bytes, Ordering::Relaxed);
+    shared.owed.store(reserve::growth(bytes, 0), Ordering::Relaxed);
     database.put(db);
     shared.damages.count(|counts| counts.records += damaged as u64);
     *shared.counted.lock() = Some(summary);

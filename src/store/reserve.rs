@@ -1,15 +1,17 @@
-//! Handles a full disk (ENOSPC) by keeping some space in reserve.
+//! Handles a full disk (ENOSPC): as the free space shrinks, the least important writes stop first.
 //!
-//! Even a delete has to write to the disk. The reserve leaves space for deletes and for the node's own bookkeeping.
-//! When only the reserve is left:
+//! 1. Payloads leave the reserve free, and above it the *headroom*. When no more is free, uploads are refused with
+//!    status 507 and no copies are fetched, but the node still learns of every write in its network.
+//! 2. Records and messages may use the headroom. When only the reserve is left, messages are refused too, and the node
+//!    accepts no blob updates by gossip, except deletes of blobs that it already has.
+//! 3. The log of ordered writes may use half of the reserve, because a node cannot skip a part of it. The other half is
+//!    for deletes and for the node's own bookkeeping.
+//! 4. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space is available again.
 //!
-//! 1. Uploads and messages are refused with status 507. Downloads and deletes still work.
-//! 2. The node accepts no blob updates by gossip, except deletes of blobs that it already has. The log of ordered
-//!    writes may use half of the reserve, because a node cannot skip a part of it.
-//! 3. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space is available again.
+//! Bytes that are on their way to the disk count as written.
 
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{Disk, Reserve, Shared};
 
@@ -21,7 +23,7 @@ const LEAST: u64 = 1 << 20;
 /// before still needs.
 const RECORD: u64 = 16 << 10;
 
-/// With fewer bytes than this free beyond the reserve, the tables take the journal's rows at once, so that the free
+/// With fewer bytes than this free for payloads, the tables take the journal's rows at once, so that the free
 /// space of the disk counts them.
 const NEAR: u64 = 64 << 20;
 
@@ -29,35 +31,79 @@ const NEAR: u64 = 64 << 20;
 /// until a later commit.
 const GROWTH: u64 = 10;
 
+/// The same for one byte of a small payload. The database rounds its size up to a power of two.
+const PAYLOAD_GROWTH: u64 = 2;
+
+/// The headroom on a disk of that size: 5 %, but at least twice what the tail of the log takes, and at most what about
+/// a million records take. A tiny disk gives a quarter.
+fn headroom(size: u64) -> u64 {
+    (size / 20).clamp(128 << 20, 1 << 30).min(size / 4)
+}
+
+/// Most bytes that the tables take for `bytes` of the journal, of which `payloads` are the content of small payloads.
+pub(super) fn growth(bytes: u64, payloads: u64) -> u64 {
+    bytes.saturating_sub(payloads) * GROWTH + payloads * PAYLOAD_GROWTH
+}
+
+impl Disk {
+    /// The bytes that payloads leave free.
+    pub(super) fn closed_to_payloads(self) -> u64 {
+        self.reserve.saturating_add(self.headroom)
+    }
+}
+
+/// Room on the disk for bytes of a payload file. Drop it when they are written.
+#[must_use]
+pub(super) struct Claim<'shared> {
+    claimed: &'shared AtomicU64,
+    bytes: u64,
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.claimed.fetch_sub(self.bytes, Ordering::SeqCst);
+    }
+}
+
 impl Shared {
     pub(super) fn disk(&self) -> io::Result<Disk> {
         let disk = rustix::fs::statvfs(&self.folder.dir)?;
+        let size = disk.f_blocks.saturating_mul(disk.f_frsize);
         let reserve = match self.options.reserve {
-            Reserve::Usual => (disk.f_blocks.saturating_mul(disk.f_frsize) / 20).min(1 << 30),
+            Reserve::Usual => (size / 20).min(1 << 30),
             Reserve::Bytes(bytes) => bytes,
         };
         // If no file can be created, no byte counts as free. Some file systems do not count files.
         let is_out_of_files = disk.f_files > 0 && disk.f_favail == 0;
-        Ok(Disk {
-            size: disk.f_blocks.saturating_mul(disk.f_frsize),
-            free: if is_out_of_files { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) },
-            reserve,
-        })
+        let free = if is_out_of_files { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) };
+        Ok(Disk { size, free, reserve, headroom: if reserve > 0 { headroom(size) } else { 0 } })
     }
 
+    /// Whether that many bytes of payloads would leave the reserve and the headroom free.
     pub(super) fn room_for(&self, bytes: u64) -> io::Result<bool> {
-        let Disk { free, reserve, .. } = self.disk()?;
-        Ok(free >= bytes.saturating_add(reserve))
+        // Read these first: a byte that reaches the disk meanwhile then counts twice, instead of not at all.
+        let queued = self.queue.weight() as u64 * PAYLOAD_GROWTH;
+        let coming = self.claimed.load(Ordering::SeqCst) + queued + self.owed.load(Ordering::Relaxed);
+        let disk = self.disk()?;
+        let kept_free = if disk.reserve > 0 { disk.closed_to_payloads().saturating_add(coming) } else { 0 };
+        Ok(disk.free >= bytes.saturating_add(kept_free))
     }
 
-    /// Fails with [`io::ErrorKind::StorageFull`] if there is no room for that many bytes.
+    /// Fails with [`io::ErrorKind::StorageFull`] if there is no room for that many bytes of payloads.
     pub(super) fn require_room(&self, bytes: u64) -> io::Result<()> {
         if self.room_for(bytes)? { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 
+    /// The same for a block that is about to be written to a file. No other writer counts on the same room.
+    pub(super) fn claim_room(&self, bytes: u64) -> io::Result<Claim<'_>> {
+        self.claimed.fetch_add(bytes, Ordering::SeqCst);
+        let claim = Claim { claimed: &self.claimed, bytes };
+        self.require_room(0).map(|()| claim)
+    }
+
     /// Whether a message and that many records would leave the reserve free.
     pub(super) fn has_room(&self, records: usize) -> bool {
-        let has_room = self.spare() >= LEAST.saturating_add((records as u64).saturating_mul(RECORD));
+        let has_room = self.spare_beyond(|disk| disk.reserve) >= LEAST.saturating_add((records as u64).saturating_mul(RECORD));
         // Other programs may have filled the disk. The next commit removes cache.
         if !has_room && self.excess() > 0 {
             self.queue.wake();
@@ -67,24 +113,19 @@ impl Shared {
 
     /// Whether half of the reserve is still free.
     pub(super) fn has_room_for_log(&self) -> bool {
-        self.spare_beyond(|reserve| reserve / 2) > 0
+        self.spare_beyond(|disk| disk.reserve / 2) > 0
     }
 
-    /// Whether the disk is nearly down to its reserve.
-    pub(super) fn is_near_reserve(&self) -> bool {
-        self.spare() < NEAR
+    /// Whether the disk has little or no room for payloads.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.spare_beyond(Disk::closed_to_payloads) < NEAR
     }
 
-    fn spare(&self) -> u64 {
-        self.spare_beyond(|reserve| reserve)
-    }
-
-    /// Bytes free beyond a part of the reserve, without those that the tables are about to take. Unlimited if there is
+    /// Bytes free beyond a part of the disk, without those that the tables are about to take. Unlimited if there is
     /// no reserve or the disk cannot be asked: then a write fails when the disk is full.
-    fn spare_beyond(&self, part: fn(u64) -> u64) -> u64 {
+    fn spare_beyond(&self, part: fn(Disk) -> u64) -> u64 {
         let Some(disk) = self.disk().ok().filter(|disk| disk.reserve > 0) else { return u64::MAX };
-        let owed = self.journal_backlog.load(Ordering::Relaxed).saturating_mul(GROWTH);
-        disk.free.saturating_sub(part(disk.reserve)).saturating_sub(owed)
+        disk.free.saturating_sub(part(disk)).saturating_sub(self.owed.load(Ordering::Relaxed))
     }
 }
 
@@ -101,6 +142,17 @@ mod tests {
             let (store, _writer) = Store::open(dir.path(), Options { reserve: Reserve::Bytes(reserve), ..options() }).unwrap();
             assert_eq!([store.shared.has_room(0), store.shared.has_room_for_log()], has_room, "{reserve} of {free}");
         }
+    }
+
+    #[test]
+    fn two_writers_do_not_count_on_the_same_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _writer) = Store::open(dir.path(), Options { reserve: Reserve::Bytes(1), ..options() }).unwrap();
+        let most = store.shared.space().room / 3 * 2;
+        let first = store.shared.claim_room(most).unwrap();
+        assert!(store.shared.claim_room(most).is_err());
+        drop(first);
+        assert!(store.shared.claim_room(most).is_ok());
     }
 
     #[test]

@@ -5,15 +5,16 @@
 //!    never exceed the limit.
 //! 2. Cached copies count as free space. The store's writer evicts them as needed before the reserved bytes are written
 //!    (`writer/commit/eviction.rs`).
-//! 3. The cache also leaves [`HEADROOM`] bytes free on the disk, so that it never prevents records from being stored.
+//! 3. The cache leaves [`CACHE_MARGIN`] more bytes free on the disk than replicas do, so that it is never in their way.
 //! 4. After the cached copies, the writer evicts local files that also exist in an external object store (the [remote
 //!    tier](crate::remote)). It does not evict them if the node has lost ownership of its prefix in that store, because
 //!    a local file may then be the only copy.
+//! 5. Without a limit, the node's space is what its payloads use plus what is free for more.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::keeping::Space;
@@ -22,10 +23,13 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
 use crate::writer::queue::Request;
-use crate::{Shared, Store};
+use crate::{Disk, Shared, Store};
 
-/// Bytes beyond the reserve that cache leaves free. A guess: what the tables grow by between two commits.
-const HEADROOM: u64 = 256 << 20;
+/// Bytes beyond the reserve and the headroom that cache leaves free. A guess: what the tables grow by between two commits.
+const CACHE_MARGIN: u64 = 256 << 20;
+/// A space that follows the disk changes only by more than this fraction of itself, because each change moves copies
+/// between the nodes. A guess.
+const STEADY: u64 = 8;
 /// How many payloads are remembered as read.
 const REMEMBERED: usize = 65_536;
 
@@ -40,6 +44,8 @@ struct Booked {
 /// What the store remembers about its space. None of it is on disk.
 pub(crate) struct SpaceState {
     booked: Mutex<Booked>,
+    /// The space that was last derived from the disk, or that the node offered before its start.
+    derived: AtomicU64,
     /// Whether any copy is cache, or any file spare. If none is, readers leave no trace.
     pub(crate) has_cache: AtomicBool,
     /// Payloads that clients have read since the hand passed them.
@@ -48,13 +54,21 @@ pub(crate) struct SpaceState {
     pub(crate) hand: Mutex<[u8; 32]>,
 }
 
-impl Default for SpaceState {
-    fn default() -> Self {
-        Self { booked: Mutex::default(), has_cache: false.into(), read: Cache::new(REMEMBERED), hand: Mutex::default() }
-    }
-}
-
 impl SpaceState {
+    /// `offered` is the space in the node's last offer, or 0.
+    pub(crate) fn new(offered: u64) -> Self {
+        let (booked, hand) = Default::default();
+        Self { booked, derived: offered.into(), has_cache: false.into(), read: Cache::new(REMEMBERED), hand }
+    }
+
+    /// The space of a node without a limit, on a disk that could hold `possible` bytes of its payloads.
+    fn derive(&self, possible: u64) -> u64 {
+        let last = self.derived.load(Ordering::Relaxed);
+        let space = if last.abs_diff(possible) > last / STEADY { possible } else { last };
+        self.derived.store(space, Ordering::Relaxed);
+        space
+    }
+
     /// A client reads a payload that is here.
     pub(crate) fn on_read(&self, hash: ContentHash) {
         if self.has_cache.load(Ordering::Relaxed) && self.read.get(&hash).is_none() {
@@ -122,7 +136,7 @@ impl Store {
         self.shared.make_room().await.map(|()| booking)
     }
 
-    /// Whether that many bytes can be kept within the space and without touching the reserve, if cache makes way.
+    /// Whether that many bytes can be kept within the space and on the disk, if cache makes way.
     pub fn room_for(&self, bytes: u64) -> io::Result<bool> {
         self.room_for_rest(bytes, 0)
     }
@@ -142,7 +156,7 @@ impl Store {
     /// Whether a payload of that size is worth its place in the cache: it takes at most half of it.
     pub fn may_cache(&self, size: u64) -> bool {
         let (twice, (_, cached)) = (size.saturating_mul(2), self.shared.kept_and_cached());
-        twice < self.shared.space().room && self.shared.room_for(twice.saturating_add(HEADROOM).saturating_sub(cached)).unwrap_or(false)
+        twice < self.shared.space().room && self.shared.room_for(twice.saturating_add(CACHE_MARGIN).saturating_sub(cached)).unwrap_or(false)
     }
 }
 
@@ -171,12 +185,14 @@ impl Shared {
 
     pub(crate) fn space(&self) -> Space {
         let (kept, cached) = self.kept_and_cached();
-        let beyond_reserve =
-            |disk: crate::Disk| (disk.size.saturating_sub(disk.reserve), (disk.free + cached).saturating_sub(disk.reserve));
+        let for_payloads = |disk: Disk| [disk.size, disk.free + cached].map(|bytes| bytes.saturating_sub(disk.closed_to_payloads()));
         // If the disk does not tell, the node keeps what it has and takes no more.
-        let (size, free) = self.disk().map_or((kept, 0), beyond_reserve);
-        let given = self.options.space.unwrap_or(size);
-        let room = given.saturating_sub(kept).min(free);
+        let [size, free] = self.disk().map_or([kept, 0], for_payloads);
+        let (given, room) = match self.options.space {
+            Some(given) => (given, given.saturating_sub(kept).min(free)),
+            // A space of 0 would drain the node, which is merely full.
+            None => (self.space.derive((kept + free).max(1).min(size)), free),
+        };
         let given = if given > 0 && self.remote.get().is_some() { crate::remote::ENDLESS } else { given };
         Space { given, room, has_cache: self.usage.lock().cached > 0 }
     }
@@ -189,7 +205,8 @@ impl Shared {
         let booked = self.space.booked.lock().bytes;
         let (kept, cached) = self.kept_and_cached();
         let of_space = self.options.space.map_or(0, |space| (kept + cached + booked).saturating_sub(space));
-        let of_disk = self.disk().map_or(0, |disk| disk.reserve.saturating_add(HEADROOM + booked).saturating_sub(disk.free));
+        let of_disk =
+            self.disk().map_or(0, |disk| disk.closed_to_payloads().saturating_add(CACHE_MARGIN + booked).saturating_sub(disk.free));
         of_space.max(of_disk).min(cached)
     }
 
@@ -200,5 +217,16 @@ impl Shared {
             self.queue.ask(Request::Evict).await.map_err(io::Error::other)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_space_that_follows_the_disk_ignores_small_changes() {
+        let state = SpaceState::new(800);
+        assert_eq!([790, 900, 700, 699, 750, 2000].map(|possible| state.derive(possible)), [800, 800, 800, 699, 699, 2000]);
     }
 }

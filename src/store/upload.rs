@@ -94,7 +94,7 @@ impl Store {
 }
 
 impl Upload {
-    /// Takes the next bytes. Fails with [`io::ErrorKind::StorageFull`] if they would touch the reserve. After an error
+    /// Takes the next bytes. Fails with [`io::ErrorKind::StorageFull`] if there is no room for them. After an error
     /// the upload can only be dropped.
     pub async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
         self.booking.extend(bytes.len() as u64).await?;
@@ -172,6 +172,7 @@ impl Upload {
         if size > INLINE_MAX as u64 {
             return spawn_blocking(move || finish_block(&shared, &bytes, booking)).await.map_err(io::Error::other)?;
         }
+        shared.require_room(size)?;
         let hash = ContentHash::of(&bytes);
         let sha256 = Sha256Digest(Sha256::digest(&bytes).into());
         let (pin, generation) = (Pin::new(&shared, hash).with(booking), shared.generation());
@@ -187,9 +188,10 @@ impl Upload {
 
 /// Stores a payload of one block. Its file has no tree.
 fn finish_block(shared: &Arc<Shared>, block: &[u8], booking: Booking) -> io::Result<Stored> {
-    shared.require_room(block.len() as u64)?;
+    let room = shared.claim_room(block.len() as u64)?;
     let data = shared.folder.temporary()?;
     shared.folder.write(&data, 0, block)?;
+    drop(room);
     let sha256 = Sha256Digest(Sha256::digest(block).into());
     place(shared, ContentHash::of(block), sha256, block.len() as u64, &data, None, booking)
 }
@@ -229,8 +231,9 @@ impl Spill {
     }
 
     fn absorb(mut self, shared: &Shared, block: &[u8]) -> io::Result<Self> {
-        shared.require_room(block.len() as u64)?;
+        let room = shared.claim_room(block.len() as u64)?;
         shared.folder.write(&self.data, self.length, block)?;
+        drop(room);
         self.length += block.len() as u64;
         self.sha256.update(block);
         self.tree.update(block)?;
@@ -373,7 +376,7 @@ mod tests {
         let full = upload.write(noise(BLOCK, 2).into()).await.unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         assert!(upload.finish().await.is_err(), "a failed upload is not finished");
-        for size in [INLINE_MAX + 1, BLOCK + 1] {
+        for size in [1, INLINE_MAX + 1, BLOCK + 1] {
             let mut upload = store.upload();
             upload.write(noise(size, 1).into()).await.unwrap();
             assert_eq!(upload.finish().await.unwrap_err().kind(), io::ErrorKind::StorageFull);

@@ -149,8 +149,8 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RESERVE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) reserve: Option<Size>,
-    /// Maximum disk space for blobs, including cached ones; 0 moves all blobs to other nodes [default: the disk size
-    /// minus --reserve]
+    /// Maximum disk space for blobs, including cached ones; 0 moves all blobs to other nodes [default: what the
+    /// node's blobs use, plus what is free for more]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) space: Option<Size>,

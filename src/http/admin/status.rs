@@ -156,7 +156,7 @@ pub(crate) async fn status(
         damage: damage(&service.store),
         scrub: crate::admin::scrub::describe(state.scrub.state()),
         misbehaviour,
-        disk: service.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve }),
+        disk: service.store.disk().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve, headroom: disk.headroom }),
     };
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(answer))
 }

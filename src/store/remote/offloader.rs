@@ -148,7 +148,7 @@ impl Offloader {
             for offset in (0..size).step_by(STEP) {
                 // Without --space, cache makes way only as the disk fills.
                 tokio::runtime::Handle::current().block_on(booking.extend(0))?;
-                shared.require_room(STEP as u64)?;
+                let _room = shared.claim_room(STEP as u64)?;
                 shared.folder.write(&file, offset, &checked(&object, offset..size.min(offset + STEP as u64))?)?;
             }
             shared.pins.wait_until_spared(name.hash);

@@ -23,6 +23,8 @@ pub(crate) struct Checkpointed {
     pub(crate) until: u64,
     /// Total length of these records in bytes.
     pub(crate) bytes: u64,
+    /// Most bytes that they take in the tables.
+    pub(crate) owed: u64,
 }
 
 /// A checkpoint that is running on a background thread.
@@ -38,7 +40,8 @@ impl Checkpoint {
     pub(crate) fn begin(shared: &Arc<Shared>, until: u64) -> Result<Self, Error> {
         // Do this here, between two batches: the next batch must not write into the frozen memtable.
         let (shared, rows) = (Arc::clone(shared), shared.recent.freeze(until));
-        let progress = Checkpointed { until, bytes: shared.journal_backlog.load(Ordering::Relaxed) };
+        let (bytes, owed) = (shared.journal_backlog.load(Ordering::Relaxed), shared.owed.load(Ordering::Relaxed));
+        let progress = Checkpointed { until, bytes, owed };
         shared.is_checkpointing.store(true, Ordering::Relaxed);
         let checkpoint = move || {
             let result = unless_damaged(|| put(&shared, &rows, until));

@@ -86,6 +86,8 @@ pub(crate) struct Outcome {
     pub(crate) damaged: Vec<Damaged>,
     /// How many damaged payloads were replaced.
     pub(crate) replaced: u64,
+    /// Bytes of the small payloads that were written.
+    pub(crate) inline_added: u64,
 }
 
 impl<'pins> Batch<'pins> {
@@ -324,6 +326,7 @@ impl<'pins> Batch<'pins> {
             let same = is_here && self.rows.get(tables::INLINE, &hash.0)?.is_some_and(|row| row.value() == bytes);
             if !same {
                 self.rows.insert_bytes(tables::INLINE, &hash.0, bytes.clone());
+                self.outcome.inline_added += size;
             }
         } else {
             // The new file is known to be whole, and an older object is not.

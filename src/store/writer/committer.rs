@@ -24,7 +24,7 @@ use super::queue::{Request, answer};
 use crate::database::health::Degraded;
 use crate::journal::Journal;
 use crate::payloads::damage::Noted;
-use crate::{Identity, Shared, opening, store_error, tables, unless_damaged};
+use crate::{Identity, Shared, opening, reserve, store_error, tables, unless_damaged};
 
 /// Writes the journal, and moves its rows into the tables.
 pub(crate) struct Committer {
@@ -55,7 +55,7 @@ impl Committer {
             changes.note(tables::CONTACTS, &tables::to_json(&[], &contacts)?);
         }
         let (outcome, rows) = changes.finish()?;
-        self.log(&rows)?;
+        self.log(&rows, &outcome)?;
         self.shared.pins.spare(&outcome.collected);
         self.shared.space.has_cache.store(outcome.usage.has_evictable(), Ordering::Relaxed);
         (*self.shared.usage.lock(), *self.shared.identity.lock()) = (outcome.usage, identity);
@@ -122,7 +122,7 @@ impl Committer {
             if !rows.is_empty() {
                 drop(self.shared.counted.lock().take());
             }
-            self.log(&rows)?;
+            self.log(&rows, &outcome)?;
             Ok(outcome)
         };
         match unless_damaged(commit) {
@@ -179,13 +179,14 @@ impl Committer {
     }
 
     /// Makes the rows of a commit durable, and shows them to readers.
-    fn log(&mut self, rows: &[u8]) -> Result<(), Error> {
+    fn log(&mut self, rows: &[u8], outcome: &Outcome) -> Result<(), Error> {
         if !rows.is_empty() {
             if !self.append(rows)? {
                 return self.checkpoint_all();
             }
             self.shared.commits.fetch_add(1, Ordering::Relaxed);
             self.shared.journal_backlog.fetch_add(rows.len() as u64, Ordering::Relaxed);
+            self.shared.owed.fetch_add(reserve::growth(rows.len() as u64, outcome.inline_added), Ordering::Relaxed);
             self.shared.recent.show(self.journal.sequence());
         }
         self.checkpoint_if_due()
@@ -205,7 +206,7 @@ impl Committer {
         if !self.shared.is_checkpointing.load(Ordering::Acquire) {
             self.await_checkpoint()?;
         }
-        let is_due = self.journal.has_full_half() || !self.journal.is_empty() && self.shared.is_near_reserve();
+        let is_due = self.journal.has_full_half() || !self.journal.is_empty() && self.shared.is_nearly_full();
         if is_due && self.checkpoint.is_none() {
             self.checkpoint = Some(Checkpoint::begin(&self.shared, self.journal.sequence())?);
         }
@@ -215,9 +216,10 @@ impl Committer {
     /// Waits for the background checkpoint, if one is running.
     pub(crate) fn await_checkpoint(&mut self) -> Result<(), Error> {
         if let Some(checkpoint) = self.checkpoint.take() {
-            let Checkpointed { until, bytes } = checkpoint.wait()?;
+            let Checkpointed { until, bytes, owed } = checkpoint.wait()?;
             self.journal.release(until);
             self.shared.journal_backlog.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.owed.fetch_sub(owed, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -235,6 +237,7 @@ impl Committer {
         checkpoint::put(&self.shared, &self.shared.recent.freeze(until), until)?;
         self.journal.restart();
         self.shared.journal_backlog.store(0, Ordering::Relaxed);
+        self.shared.owed.store(0, Ordering::Relaxed);
         Ok(())
     }
 

@@ -153,7 +153,12 @@ impl Queue {
 
     /// Whether the writer has so much to do that a client's write might soon wait.
     pub(crate) fn is_behind(&self) -> bool {
-        self.weight.load(Ordering::Relaxed) > BEHIND
+        self.weight() > BEHIND
+    }
+
+    /// About how many bytes the unanswered requests have.
+    pub(crate) fn weight(&self) -> usize {
+        self.weight.load(Ordering::Relaxed)
     }
 
     /// Notes that requests of that weight are answered, and calls the listener.

@@ -159,7 +159,7 @@ fn a_transfer_resumes_though_its_first_half_has_taken_the_room_for_a_whole() {
     let path = first.upload("large.bin", &bytes);
     second.upload("large.bin", &bytes);
     road.narrow(2 * NARROW);
-    let node = on_small_disk(&folder, "88m", &["--no-bootstrap", "--reserve", "16MiB"]);
+    let node = on_small_disk(&folder, "118m", &["--no-bootstrap", "--reserve", "16MiB"]);
     node.introduce(&first);
     eventually("more than half of it is here", || counted(&node, "bytes_kept") > SIZE / 2 + PART);
     first.server.kill();

@@ -5,6 +5,8 @@ use std::process::Command;
 
 use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise};
 
+use super::damage::metric;
+
 const MIB: usize = 1 << 20;
 
 /// A node on a disk of that size.
@@ -40,9 +42,39 @@ fn is_known(node: &Node, path: &str) -> bool {
 }
 
 #[test]
+fn a_disk_that_copies_have_filled_still_takes_every_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let (small, other) = (on_small_disk(&folder, "40m", &["--no-bootstrap"]), Node::alone());
+    small.introduce(&other);
+    // Each kind of payload takes what the larger kind has left.
+    for (size, count) in [(2 * MIB, 12), (100_000, 30), (50_000, 30)] {
+        let paths: Vec<_> = (0..count).map(|seed| other.upload("filling.bin", &noise(size, 2 * seed))).collect();
+        eventually("it knows all of them", || paths.iter().all(|path| is_known(&small, path)));
+    }
+    fill(&small, 50_000);
+    let later = other.upload("later.bin", &noise(MIB, 99));
+    eventually("it hears of a later write", || is_known(&small, &later));
+    check(&small, &[(later, noise(MIB, 99))]);
+    assert_eq!(small.post_with("/messages", &[("content-type", "text/plain")], b"a").status / 100, 2);
+    assert!(small.status()["payload_bytes"].as_u64().unwrap() > 8 * MIB as u64, "it did take copies");
+}
+
+#[test]
+fn the_default_space_leaves_out_what_other_programs_use() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = on_small_disk(&folder, "80m", &["--no-bootstrap"]);
+    let empty = metric(&node, "gossip_cdn_space_bytes");
+    node.upload("a.bin", &noise(10 * MIB, 1));
+    assert_eq!(metric(&node, "gossip_cdn_space_bytes"), empty);
+    std::fs::write(node.folder().join("ballast"), vec![1; 20 * MIB]).unwrap();
+    let lost = empty - metric(&node, "gossip_cdn_space_bytes");
+    assert!((19..=21).contains(&(lost / MIB as u64)), "{lost} of {empty}");
+}
+
+#[test]
 fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
     let folder = tempfile::tempdir().unwrap();
-    let node = on_small_disk(&folder, "48m", &["--no-bootstrap", "--reserve", "16MiB"]);
+    let node = on_small_disk(&folder, "64m", &["--no-bootstrap", "--reserve", "16MiB"]);
     let other = Node::alone();
     node.introduce(&other);
     let mut stored = fill(&node, 3 * MIB);
@@ -50,6 +82,8 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
     check(&node, &stored);
     assert_eq!(node.get("/healthz").text(), "ok\n");
     stored.extend(fill(&node, 256 << 10));
+    let ballast = node.folder().join("ballast");
+    std::fs::write(&ballast, vec![1; 16 * MIB]).unwrap();
     // The node serves and deletes what it has. Records of other nodes wait, and messages are refused.
     node.post_with("/messages", &[("content-type", "text/plain")], b"a").problem(507);
     let later = other.upload("later.txt", b"later");
@@ -62,6 +96,7 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
         eventually("a delete is heard of", || other.get(&path).status == 410);
     }
     eventually("what waited is heard of", || is_known(&node, &later));
+    std::fs::remove_file(ballast).unwrap();
     eventually("an upload is taken again", || node.put("/again.bin", &noise(3 * MIB, 99)).status == 201);
     check(&node, &stored);
     assert_eq!(
