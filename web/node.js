@@ -26,7 +26,8 @@ const VIEWS = [
 const place = document.getElementById('page');
 const navigation = document.getElementById('views');
 const exposed = h('p', { id: 'exposed', role: 'alert', hidden: true }, general.exposed);
-place.before(exposed);
+const health = h('p', { id: 'health', role: 'status', hidden: true });
+place.before(exposed, health);
 
 /** The views that the key may use; empty while nobody is signed in. */
 let views = [];
@@ -73,6 +74,7 @@ function start(reason) {
   forgetUploads();
   for (const element of document.querySelectorAll('dialog, .account, .toast')) element.remove();
   show(navigation);
+  health.hidden = true;
   document.title = 'Gossip CDN';
   if (!hasKey()) { signInView(place, reason, enter); return; }
   const waiting = h('p', { className: 'soft' }, general.loading);
@@ -81,14 +83,24 @@ function start(reason) {
   read('/-/whoami').then((caller) => waiting.isConnected && enter(caller), (error) => waiting.replaceWith(problem(error, () => start())));
 }
 
-/** Updates the number of conflicts and the warning of an exposed node. This also notices that a key was revoked. */
+/** Updates the number of conflicts and the two banners. This also notices that a key was revoked. */
 async function poll() {
   if (document.hidden || views.length === 0) return;
   try {
     const status = await read(may('read') ? '/status' : '/-/whoami');
     show(VIEWS[2].link, conflicts.title, status.conflicts ? h('span', { className: 'badge' }, numeral(status.conflicts)) : null);
     exposed.hidden = !status.exposed;
+    if (may('read')) showHealth(await read('/-/health'));
   } catch { /* The banner tells that the node does not answer. */ }
+}
+
+/** Says whether the files of the whole network have their copies. */
+function showHealth({ summary, files }) {
+  const isGone = files?.lost + files?.unavailable > 0;
+  const text = summary + (isGone ? general.listLost : files?.under_replicated ? general.listAtRisk : '');
+  if (health.textContent !== text) health.textContent = text;
+  health.className = isGone ? 'gone' : files?.under_replicated ? 'warning' : 'soft';
+  health.hidden = !may('read') || !Object.values(files ?? {}).some(Boolean);
 }
 
 whileUnreachable(general.offline);

@@ -18,6 +18,7 @@ export const general = {
   cancel: 'Cancel', close: 'Close',
   changed: 'This file was replaced or deleted after the page loaded it. Reload the page.',
   exposed: 'This node is open and reachable from other machines: anybody who can reach it can read, upload and delete. For a private server, start a node with a root key and a new data folder.',
+  listLost: ' “gossip-cdn ls --lost” lists the files that cannot be read.', listAtRisk: ' “gossip-cdn ls --at-risk” lists those at risk.',
   undecided: 'the node could not confirm the change in time. It may still take effect, so check before you try again.',
   wrong: 'Something went wrong',
 };

@@ -4,6 +4,8 @@
 //! 2. A check that cannot get the information it needs reports unknown, which is neither a pass nor a failure.
 
 mod consensus;
+mod data;
+mod members;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +17,8 @@ use serde_json::{Value, json};
 
 use super::client::{Client, collect, explain};
 use super::error::{CommandError, Tally};
-use super::lost::Lost;
-use super::screen::{Screen, bytes, entries, printable, table};
+use super::health::Health;
+use super::screen::{Screen, bytes, printable, table};
 use super::{Connection, Outcome};
 
 /// If two clocks differ by more, warn: they decide which of two concurrent writes is the later one.
@@ -89,6 +91,8 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     let mut findings = Vec::new();
     let reached = reachable(&client, &mut findings).await;
     if reached {
+        // This is what an operator wants to know first.
+        findings.splice(..0, data::check(Health::ask(&client).await));
         findings.push(ready(&client).await);
         findings.extend(inspect(&client).await);
     }
@@ -117,7 +121,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     }
     let placement: Value = client.json("/-/placement").await.unwrap_or_default();
     let known = client.json::<Value>("/members").await;
-    let mut findings = vec![version(status), disk(status), damage(status), copies(&placement), lost(client).await];
+    let mut findings = vec![version(status), disk(status), damage(status), copies(&placement)];
     findings.extend(status.ok().and_then(damaged_records));
     findings.extend(object_store(&placement["object_store"]));
     findings.extend([members(status, known.as_ref()), consensus::history(status, known.as_ref())]);
@@ -255,36 +259,14 @@ fn damaged_records(status: &Value) -> Option<Finding> {
     })
 }
 
-/// Whether every payload has a copy on a live node. Searches until the first loss, or until the time is over.
-async fn lost(client: &Client) -> Finding {
-    let (deadline, mut after) = (tokio::time::Instant::now() + TIMEOUT, None);
-    while tokio::time::Instant::now() < deadline {
-        match Lost::page(client, after).await {
-            Err(error) => return Finding::unknown("lost", error.to_string()),
-            Ok(page) if !page.blobs.is_empty() => {
-                let count = format!("{}{}", if page.next.is_some() { "at least " } else { "" }, page.blobs.len());
-                let detail = format!("blobs and objects without a copy on any live node: {count}");
-                return Finding::fault("lost", detail, format!("`gossip-cdn ls --lost` lists them; {}", page.remedy()));
-            }
-            Ok(Lost { next: None, .. }) => return Finding::fine("lost", "every blob and object has a copy on a live node"),
-            Ok(Lost { next, .. }) => after = next,
-        }
-    }
-    Finding::unknown("lost", "no loss was found, but the time did not suffice to check all blobs; `gossip-cdn ls --lost` checks all")
-}
-
-/// Whether the payloads of this node have their copies.
+/// How full this node is, and whether it is still moving copies.
 fn copies(placement: &Value) -> Finding {
     let Some(copies) = placement["copies"].as_str() else {
         return Finding::unknown("copies", "the node does not report its replication status");
     };
-    let [kept, space, short, open] = ["kept_bytes", "space", "short", "open"].map(|name| placement[name].as_u64().unwrap_or(0));
+    let [kept, space, open] = ["kept_bytes", "space", "open"].map(|name| placement[name].as_u64().unwrap_or(0));
     let detail = format!("copies={copies}; the node uses {} of its {} capacity", bytes(kept), bytes(space));
-    if short > 0 {
-        let remedy = "start the nodes that are down; otherwise their data is re-replicated to nodes with free space \
-                      after the `away` timeout (see `gossip-cdn settings`)";
-        Finding::warning("copies", format!("{detail}; {short} stored files have too few copies"), remedy)
-    } else if placement["draining"] == true {
+    if placement["draining"] == true {
         Finding::warning("copies", format!("{detail}; the node is being drained"), "`gossip-cdn drain` shows the progress")
     } else if kept > space - space / 10 {
         Finding::warning("copies", format!("{detail}, so it is nearly full"), "delete blobs, raise --space, or add a node")

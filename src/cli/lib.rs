@@ -23,9 +23,9 @@ mod credentials;
 mod doctor;
 mod error;
 mod get;
+mod health;
 mod list;
 mod login;
-mod lost;
 mod messages;
 mod network;
 mod owners;
@@ -62,7 +62,7 @@ pub enum ClientCommand {
                             gossip-cdn get 67e55044-10b1-426f-9247-bb680e5fe0c8 -o big.iso --from http://127.0.0.1:7701,http://127.0.0.1:7702"
     )]
     Get(get::GetArgs),
-    /// List blobs, except those in buckets; with --lost, list the blobs and objects that have no copy left
+    /// List blobs, except those in buckets; with --lost or --at-risk, list the blobs and objects that lack copies
     #[command(alias = "list", after_help = "Example: gossip-cdn ls --name photo --all")]
     Ls(list::LsArgs),
     /// Delete blobs from all nodes

@@ -10,8 +10,9 @@ use serde_json::Value;
 use super::address::BlobName;
 use super::client::{Client, Staleness, with_query};
 use super::error::{CommandError, Tally};
+use super::health::{self, Listing};
 use super::screen::{Screen, bytes, entries, printable, table, text_of};
-use super::{Connection, Outcome, lost};
+use super::{Connection, Outcome};
 
 /// Blobs requested at a time with `--all`: the most that a node gives.
 pub(super) const PAGE: u32 = 1000;
@@ -31,6 +32,9 @@ pub struct LsArgs {
     /// List all blobs and bucket objects whose content is on no live node; with --json, one page per line
     #[arg(long, conflicts_with_all = ["name", "order", "deleted", "limit", "after"])]
     lost: bool,
+    /// List all blobs and bucket objects that have too few copies, or none; with --json, one page per line
+    #[arg(long, conflicts_with_all = ["name", "order", "deleted", "limit", "after", "lost"])]
+    at_risk: bool,
     /// Maximum number of blobs to list; a node returns up to 1000 per page
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
@@ -80,13 +84,14 @@ struct BlobPage {
 }
 
 pub(crate) async fn ls(screen: &Screen, arguments: LsArgs) -> Outcome {
-    let LsArgs { order, name, deleted, lost, limit, mut after, all, json, connection } = arguments;
+    let LsArgs { order, name, deleted, lost, at_risk, limit, mut after, all, json, connection } = arguments;
     if name.is_some() && order.as_ref().is_some_and(|order| order != "name") {
         return Err(CommandError::Usage("--name always sorts by name: omit --order".into()));
     }
     let client = connection.client().await?;
-    if lost {
-        return lost::print(screen, &client, json).await.map(|_| Tally::default());
+    if lost || at_risk {
+        let listing = if lost { Listing::Lost } else { Listing::AtRisk };
+        return health::print(screen, &client, listing, json).await.map(|_| Tally::default());
     }
     let order = order.unwrap_or_else(|| if name.is_some() { "name" } else { "newest" }.into());
     let limit = if all { Some(PAGE) } else { limit };

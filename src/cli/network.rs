@@ -7,6 +7,7 @@ use gossip_cdn_protocol::NodeId;
 use serde_json::Value;
 
 use super::error::{CommandError, Tally};
+use super::health::{Files, Health};
 use super::list::delete;
 use super::screen::{Screen, entries, is_watched, printable, table, text_of};
 use super::{Connection, Outcome};
@@ -64,6 +65,9 @@ pub struct ForgetArgs {
     /// Node ids, as shown by `gossip-cdn members`
     #[arg(required = true, value_name = "ID")]
     members: Vec<NodeId>,
+    /// Forget the nodes even if they may have the only copies of some files
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -119,7 +123,21 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
 }
 
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
-    delete(screen, &arguments.connection.admin().await?, "/members", arguments.members.iter()).await
+    let client = arguments.connection.admin().await?;
+    if !arguments.yes {
+        let risk = match Health::ask(&client).await? {
+            Health { files: Some(Files { unavailable: 0, .. }), counting: false, .. } => None,
+            Health { files: Some(_), counting: false, summary, .. } => Some(printable(&summary)),
+            Health { .. } => Some("The node is still counting the copies of the files.".to_owned()),
+        };
+        if let Some(risk) = risk {
+            return Err(CommandError::Usage(format!(
+                "nothing was changed, because the nodes that are down may have the only copies of some files. {risk} `gossip-cdn ls \
+                 --lost` lists them. Start these nodes if you can; if they are gone for good, run this command again with --yes"
+            )));
+        }
+    }
+    delete(screen, &client, "/members", arguments.members.iter()).await
 }
 
 fn rows(found: &Value) -> String {

@@ -8,8 +8,9 @@ use serde_json::Value;
 
 use super::client::Client;
 use super::error::{CommandError, Tally};
+use super::health::{self, Listing};
 use super::screen::{Screen, entries, text_of};
-use super::{Connection, Outcome, lost};
+use super::{Connection, Outcome};
 
 /// How long a node may take to recover. It first fetches the records of every survivor.
 const RECOVERING: Duration = Duration::from_secs(3600);
@@ -43,7 +44,7 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
     }
     await_majority(&client).await?;
     screen.note(&format!("recovered: the live nodes use the new history {}, and accept writes again", text_of(&answer, "history")));
-    if lost::print(screen, &client, false).await? == 0 {
+    if health::print(screen, &client, Listing::Lost, false).await? == 0 {
         screen.note("every blob and object that the live nodes know has its content");
     }
     Ok(Tally::default())

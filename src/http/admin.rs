@@ -3,8 +3,8 @@
 pub(crate) mod access_keys;
 pub(crate) mod admin_key;
 pub(crate) mod events;
+pub(crate) mod health;
 pub(crate) mod invitations;
-pub(crate) mod lost;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod network;

@@ -56,7 +56,7 @@ use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
 use self::admin::{
-    access_keys, admin_key, events, invitations, lost, members, metrics, network, placement, readiness, recovery, scrub, status,
+    access_keys, admin_key, events, health, invitations, members, metrics, network, placement, readiness, recovery, scrub, status,
 };
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
@@ -144,7 +144,8 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(scrub::scrub);
     routes.add(placement::placement);
     routes.add(placement::change_placement);
-    routes.add(lost::lost);
+    routes.add(health::health);
+    routes.add(health::at_risk);
     routes.add(recovery::recover);
     routes.add(events::events);
     routes.add(network::network);

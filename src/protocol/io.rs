@@ -25,7 +25,7 @@ use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
 use crate::model::keeping::KeepingChange;
-use crate::model::layout::{Layout, LayoutChange, LayoutError};
+use crate::model::layout::{CopyCounts, Layout, LayoutChange, LayoutError};
 use crate::model::member::{Member, MemberState};
 use crate::model::record::Record;
 use crate::model::summary::Root;
@@ -338,8 +338,8 @@ pub enum Reply {
     Want(Result<(), NoHolder>),
     /// To [`Command::Holders`]; `None` if the blob has no payload.
     Holders(Option<Holders>),
-    /// To [`Command::Count`], in its order; `None` if the node stops.
-    Count(Option<Vec<usize>>),
+    /// To [`Command::Count`]; `None` if the node stops.
+    Count(Option<CopyCounts>),
     /// To [`Command::Layout`]. The change is durable here.
     Layout(Result<(), LayoutError>),
     /// To [`Command::Introduce`].

@@ -7,6 +7,7 @@ pub mod blobs;
 pub mod buckets;
 pub mod events;
 pub mod headers;
+pub mod health;
 pub mod keys;
 pub mod links;
 pub mod map;

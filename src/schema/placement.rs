@@ -1,9 +1,7 @@
-//! Response types of `/-/placement`, which reports replication settings and storage usage, and of `/-/lost`.
+//! Response types of `/-/placement`, which reports replication settings and storage usage.
 
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::blobs::BlobResponse;
 
 /// The replication settings and storage usage, as seen by this node. A payload is the content of a blob.
 #[derive(Debug, Serialize, ToSchema)]
@@ -35,17 +33,6 @@ pub struct PlacementResponse {
     pub nodes: Vec<CapacityResponse>,
     /// The object store of this node, if it has one.
     pub object_store: Option<ObjectStoreResponse>,
-}
-
-/// A page of the blobs and objects whose content no live node keeps.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct LostPage {
-    /// The blobs and objects, each with the version whose content is missing.
-    pub blobs: Vec<BlobResponse>,
-    /// The ids of the members that are down but not forgotten. They may still have the content.
-    pub absent: Vec<String>,
-    /// The cursor for the next page, or null on the last page. Any page may be empty.
-    pub next: Option<String>,
 }
 
 /// A node's usage of its external object store.

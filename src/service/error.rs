@@ -89,6 +89,8 @@ pub enum Error {
     NoRoom,
     /// No holder of the payload could be reached.
     NoHolder,
+    /// No member has the payload any more.
+    Lost,
     /// The payload is only in the object store, which is failing.
     RemoteTierUnavailable,
     /// Only another owner can do that, as the sentence explains.
@@ -216,6 +218,8 @@ impl Error {
             Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no copy of the file and no disk space to fetch one; download it from another node.".into()),
             Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file and cannot reach a node that has one; try again later. `gossip-cdn ls --lost` lists the \
                  files that no live node has.".into()),
+            Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. Upload it again, or delete it. \
+                 `gossip-cdn ls --lost` lists all such files.".into()),
             Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \

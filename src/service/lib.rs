@@ -14,12 +14,15 @@
 //! | [`multipart`], [`jobs`] | multipart uploads; background jobs |
 //! | [`pools`] | the limited resources that clients share |
 //! | [`network`] | queries about other nodes, replication and capacity |
+//! | [`health`] | whether the files of the whole network have their copies |
+//! | [`shutdown`] | what a node waits for before it stops |
 
 pub mod auth;
 pub mod barriers;
 pub mod blobs;
 pub mod buckets;
 mod error;
+pub mod health;
 pub mod jobs;
 pub mod media;
 pub mod multipart;
@@ -44,6 +47,7 @@ use self::barriers::Barriers;
 use self::blobs::Blobs;
 use self::buckets::Buckets;
 pub use self::error::{Error, ErrorKind};
+use self::health::{DataHealth, Surveyor};
 use self::multipart::MultipartUploads;
 use self::pools::Pools;
 pub use self::settings::Settings;
@@ -66,6 +70,8 @@ pub struct Service {
     pub buckets: Buckets,
     /// The multipart uploads that began at this node.
     pub multipart: MultipartUploads,
+    /// The census of the files' copies.
+    pub health: DataHealth,
     /// The caches and counters of authentication.
     pub auth: Arc<AuthState>,
     /// The limits on requests, buffered bodies, zip archives and event streams.
@@ -86,6 +92,7 @@ impl Service {
     ) -> impl Fn() -> Self + Clone + Send {
         let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
         let buckets = Buckets::new(store.clone(), blobs.clone());
+        let health = DataHealth::new(Surveyor { store: store.clone(), driver: driver.clone(), owner: buckets.owner, wall }, tasks.clone());
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let settings = Arc::new(settings);
@@ -98,6 +105,7 @@ impl Service {
             blobs: blobs.clone(),
             buckets: buckets.clone(),
             multipart: multipart.clone(),
+            health: health.clone(),
             auth: Arc::clone(&auth),
             pools: pools.clone(),
             wall,

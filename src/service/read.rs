@@ -89,7 +89,8 @@ impl Service {
                 Err(error) => return Err(error.into()),
             };
             if self.successor(&found).await?.is_none() {
-                return Err(error.into());
+                let is_lost = self.health.surveyor.is_lost(found.blob, found.version, found.payload.clone());
+                return Err(if Box::pin(is_lost).await? { Error::Lost } else { error }.into());
             }
             if let Ok(opened) = self.relay(&found.payload, self.live_members().await?, from).await {
                 return Ok((found, selected, opened));

@@ -55,6 +55,7 @@ pub(crate) async fn metrics(
     history(&mut registry, &status.history);
     counters(&mut registry, &service, &status);
     misbehaviour(&mut registry, &state, &status);
+    super::health::register(&mut registry, &service).await?;
     exposition::respond(&request, &registry).map_err(HttpError)
 }
 

@@ -66,7 +66,7 @@ pub(crate) async fn list(
             })
         };
         let counts = service.driver.count(&Vec::from_iter(shown.filter_map(named))).await?;
-        blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts).for_each(|(blob, count)| blob.copies = Some(count));
+        blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts.copies).for_each(|(blob, count)| blob.copies = Some(count));
     }
     Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
 }

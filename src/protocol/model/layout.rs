@@ -172,6 +172,17 @@ pub struct PlacementStatus {
     pub is_sweeping: bool,
 }
 
+/// On how many nodes some payloads are kept.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CopyCounts {
+    /// The copies of each payload at this node and at those that have answered, in the order of the question.
+    pub copies: Vec<usize>,
+    /// How many copies a payload should have: the replication factor, or the number of members if that is less.
+    pub wanted: usize,
+    /// Whether every member that is not forgotten has answered, so that there are no other copies.
+    pub is_complete: bool,
+}
+
 /// What a guest gives to its network, and what it takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contribution {

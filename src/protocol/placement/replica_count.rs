@@ -10,6 +10,8 @@ use crate::io::{Output, Reply};
 use crate::model::calls::ClientCall;
 use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
+use crate::model::layout::CopyCounts;
+use crate::model::member::MemberState;
 use crate::store::{Missing, Store};
 use crate::sync::records::Records;
 use crate::wire::{Keeps, MAX_COUNTED, Request};
@@ -77,13 +79,23 @@ impl Placement {
         }
     }
 
+    fn counted(&self, cx: &Context<'_, impl Store>, count: &ReplicaCount) -> Result<CopyCounts, StoreError> {
+        let others = || cx.members.others().map(|(member, _)| member).filter(|member| member.state != MemberState::Forgotten);
+        let copies = |payload: &Missing| Ok(count.keeping(payload.hash).len() + usize::from(cx.records.keeps(payload.hash)?));
+        Ok(CopyCounts {
+            copies: count.payloads.iter().map(copies).collect::<Result<_, _>>()?,
+            wanted: self.settings().copies.number().unwrap_or(1 + MAX_ASKED).min(1 + others().count()),
+            is_complete: others().all(|member| count.answers.contains_key(&member.id)),
+        })
+    }
+
     /// Ends the replica counts that wait for no more answers.
     pub(super) fn end_counts(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         for (client, count) in Vec::from_iter(self.counts.extract_if(.., |_, count| count.open.is_empty())) {
-            let copies = |payload: &Missing| Ok(count.keeping(payload.hash).len() + usize::from(cx.records.keeps(payload.hash)?));
             match client {
                 Some(call) => {
-                    cx.output(Output::Reply(call, Reply::Count(Some(count.payloads.iter().map(copies).collect::<Result<_, _>>()?))))
+                    let counts = self.counted(cx, &count)?;
+                    cx.output(Output::Reply(call, Reply::Count(Some(counts))));
                 }
                 None => self.end_repair(cx, &count)?,
             }

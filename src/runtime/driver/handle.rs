@@ -13,7 +13,8 @@ use gossip_cdn_protocol::io::{
 use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
 use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
-use gossip_cdn_protocol::model::layout::{LayoutChange, LayoutError, PlacementStatus};
+use gossip_cdn_protocol::model::layout::{CopyCounts, LayoutChange, LayoutError, PlacementStatus};
+use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreError, VersionId};
@@ -195,11 +196,12 @@ impl Handle {
     }
 
     /// On how many live nodes each payload is kept.
-    pub async fn count(&self, payloads: &[Missing]) -> Result<Vec<usize>, Stopped> {
-        let mut counts = Vec::with_capacity(payloads.len());
+    pub async fn count(&self, payloads: &[Missing]) -> Result<CopyCounts, Stopped> {
+        let mut counts = CopyCounts { is_complete: true, ..CopyCounts::default() };
         for page in payloads.chunks(MAX_COUNTED) {
             let Reply::Count(Some(counted)) = self.command(Command::Count(page.to_vec())).await? else { return Err(Stopped) };
-            counts.extend(counted);
+            counts.copies.extend(counted.copies);
+            (counts.wanted, counts.is_complete) = (counted.wanted, counts.is_complete && counted.is_complete);
         }
         Ok(counts)
     }

@@ -408,7 +408,7 @@ fn holders_members_status_and_doctor_show_the_network() {
 
     eventually("it has caught up", || a.get("/readyz").status == 200);
     let healthy = run(at(a), &["doctor"]).expect(0);
-    for check in ["node", "clock", "ready", "version", "disk", "lost", "members", "bootstrap"] {
+    for check in ["node", "clock", "ready", "version", "disk", "data", "members", "bootstrap"] {
         assert!(healthy.lines().iter().any(|line| line.starts_with("fine") && line.contains(check)), "{check} in {}", healthy.text());
     }
 }

@@ -1,6 +1,6 @@
 //! Tests the network map and the member table, which show whether each member is alive, suspect or dead.
 
-use gossip_cdn_cluster::{Network, Node, Start, bootstrap, eventually};
+use gossip_cdn_cluster::{Network, Node, Start, bootstrap, eventually, noise};
 
 use crate::browser::Browser;
 
@@ -25,6 +25,18 @@ fn a_killed_node_is_seen_suspected_and_then_dead() {
     browser.says("dialog", "Forget");
     browser.js("[...document.querySelectorAll('dialog button')].find((button) => button.value === 'yes').click()", vec![]);
     browser.eventually("it is gone", &format!("!document.querySelector('tr[data-id=\"{id}\"]')"));
+}
+
+#[test]
+fn the_banner_tells_when_files_have_no_copy() {
+    // The second node has no space, so all content is on the first.
+    let mut network = Network::placed(1, &[64 << 20, 0]);
+    [1, 3].into_iter().for_each(|seed| drop(network.nodes[0].upload("large.bin", &noise(200_000, seed))));
+    network.converge();
+    let browser = Browser::at(&network.nodes[1].url("/#/network"));
+    browser.says("#health.soft", "All 2 files have all their copies.");
+    network.nodes[0].server.kill();
+    browser.says("#health.gone", "2 have no copy on a node that answers");
 }
 
 #[test]

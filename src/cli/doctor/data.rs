@@ -1,0 +1,58 @@
+//! The first check of `doctor`: whether the files of the whole network have their copies.
+
+use super::Finding;
+use crate::error::CommandError;
+use crate::health::Health;
+
+const CHECK: &str = "data";
+
+/// `None` if the key may not ask, which a later check reports.
+pub(super) fn check(health: Result<Health, CommandError>) -> Option<Finding> {
+    let Health { summary, files, counted, counting } = match health {
+        Ok(health) => health,
+        Err(CommandError::Denied(_)) => return None,
+        Err(error) => return Some(Finding::unknown(CHECK, error.to_string())),
+    };
+    let Some(files) = files else { return Some(Finding::unknown(CHECK, format!("{summary} Run this command again in a minute."))) };
+    let detail = match counted.filter(|_| counting) {
+        Some(counted) => format!("{summary} That was at {counted}; a new count is under way."),
+        None => summary,
+    };
+    Some(if files.lost > 0 {
+        Finding::fault(CHECK, detail, "`gossip-cdn ls --lost` lists the lost files: upload them again, or delete them")
+    } else if files.unavailable > 0 {
+        let remedy = "start the nodes that are down, because they may have the only copies; `gossip-cdn ls --lost` lists the files";
+        Finding::fault(CHECK, detail, remedy)
+    } else if files.under_replicated > 0 {
+        let remedy = "`gossip-cdn ls --at-risk` lists the files. Start the nodes that are down, or run `gossip-cdn forget ID` if they are \
+            gone for good, so that nodes with free space rebuild their copies";
+        Finding::warning(CHECK, detail, remedy)
+    } else if counting {
+        Finding::unknown(CHECK, detail)
+    } else {
+        Finding::fine(CHECK, detail)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::Verdict;
+    use crate::health::Files;
+
+    #[test]
+    fn an_old_count_is_never_fine_but_its_losses_still_count() {
+        let safe = Files::default();
+        for (files, counting, verdict) in [
+            (Some(safe), false, Verdict::Fine),
+            (Some(safe), true, Verdict::Unknown),
+            (None, true, Verdict::Unknown),
+            (Some(Files { under_replicated: 1, ..safe }), false, Verdict::Warning),
+            (Some(Files { unavailable: 1, ..safe }), false, Verdict::Fault),
+            (Some(Files { lost: 1, ..safe }), true, Verdict::Fault),
+        ] {
+            let health = Health { summary: String::new(), files, counted: None, counting };
+            assert_eq!(check(Ok(health)).unwrap().verdict, verdict, "{files:?}, {counting}");
+        }
+    }
+}

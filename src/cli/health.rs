@@ -1,0 +1,101 @@
+//! Asks whether the network's data is safe, and lists the files that are not, for `doctor`, `ls`, `forget` and
+//! `recover`.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::client::{Client, with_query};
+use super::error::CommandError;
+use super::list::rows;
+use super::screen::{Screen, printable};
+
+/// How long to wait for a fresh count.
+const COUNTING: Duration = Duration::from_secs(10);
+
+/// The answer of `/-/health`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) summary: String,
+    /// `None` until the node has finished its first count.
+    pub(crate) files: Option<Files>,
+    pub(crate) counted: Option<String>,
+    /// Whether a newer count is still under way.
+    pub(crate) counting: bool,
+}
+
+/// How many files are not safe.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+pub(crate) struct Files {
+    pub(crate) under_replicated: u64,
+    pub(crate) unavailable: u64,
+    pub(crate) lost: u64,
+}
+
+/// Which files to list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listing {
+    /// Those without a copy on any node that answers.
+    Lost,
+    /// Also those with too few copies.
+    AtRisk,
+}
+
+#[derive(Debug, Deserialize)]
+struct FilePage {
+    blobs: Vec<Value>,
+    /// The ids of the members that are down, and may come back with a copy.
+    absent: Vec<String>,
+    next: Option<String>,
+}
+
+impl Health {
+    /// Asks for a fresh count. If that takes too long, returns the last one, with `counting` set.
+    pub(crate) async fn ask(client: &Client) -> Result<Self, CommandError> {
+        let deadline = Instant::now() + COUNTING;
+        let mut health: Self = client.json("/-/health?fresh").await?;
+        // The node delays each answer while it counts.
+        while health.counting && Instant::now() < deadline {
+            health = client.json("/-/health").await?;
+        }
+        Ok(health)
+    }
+}
+
+/// Prints the files: as rows, or as JSON with one page per line. Returns their number.
+pub(crate) async fn print(screen: &Screen, client: &Client, listing: Listing, as_json: bool) -> Result<usize, CommandError> {
+    let (mut after, mut count) = (None, 0);
+    loop {
+        let query = [("lost", (listing == Listing::Lost).then(|| "true".to_owned())), ("after", after.clone())];
+        let page: FilePage = client.json(&with_query("/-/health/files", &query)).await?;
+        screen.raw(&if as_json { format!("{}\n", json!({"blobs": page.blobs, "absent": page.absent})) } else { rows(&page.blobs) })?;
+        count += page.blobs.len();
+        if page.next.is_none() {
+            if count > 0 {
+                screen.note(&advice(listing, count, &printable(&page.absent.join(", "))));
+            }
+            return Ok(count);
+        }
+        if page.next == after {
+            return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", client.node)));
+        }
+        after = page.next;
+    }
+}
+
+/// What to do about the listed files. `absent` names the members that are down.
+fn advice(listing: Listing, count: usize, absent: &str) -> String {
+    let (lack, otherwise) = match listing {
+        Listing::Lost => ("without a copy on any live node", "upload the files again, or delete them"),
+        Listing::AtRisk => ("with too few copies", "nodes with free space rebuild the copies of every file that still has one"),
+    };
+    if absent.is_empty() {
+        return format!("files {lack}: {count}; no other node is left that could have a copy, so {otherwise}");
+    }
+    format!(
+        "files {lack}: {count}; start the nodes that are down, because they may have copies ({absent}). If they are gone for good, run \
+         `gossip-cdn forget ID`; then {otherwise}"
+    )
+}

@@ -1,0 +1,118 @@
+//! `GET /-/health`, which tells whether the data of the whole network is safe, and `GET /-/health/files`, which names
+//! the files that are not.
+
+use std::sync::atomic::AtomicU64;
+
+use actix_web::web::{Data, Query};
+use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::io::MemberView;
+use gossip_cdn_protocol::{BlobId, MemberState};
+use gossip_cdn_schema::blobs::BlobResponse;
+use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_service::health::{Safety, SurveyedFile};
+use gossip_cdn_service::{Error, Service};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::Registry;
+use serde::Deserialize;
+
+use crate::NO_STORE;
+use crate::admin::members::is_answering;
+use crate::auth::may::MayRead;
+use crate::blobs::download::is_set;
+use crate::errors::HttpError;
+use crate::links::origin_of;
+
+/// How many pages of records one request surveys.
+const PAGES: usize = 16;
+/// A page of files ends when it has at least so many.
+const MAX_LISTED: usize = 1000;
+
+/// How recent the answer must be.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct HealthQuery {
+    /// Begins a new count. Repeat the request without this parameter until `counting` is false.
+    fresh: Option<String>,
+}
+
+/// The query of a page of files.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct AtRiskQuery {
+    /// Lists only the files that have no copy on any node that answers.
+    lost: Option<String>,
+    /// The pagination cursor: the value of `next` in the previous page.
+    after: Option<String>,
+}
+
+/// Tells how many files of the whole network have all their copies, too few, or none.
+///
+/// The node counts in the background, and answers with its last result if the count takes more than half a second.
+#[utoipa::path(tag = "node", params(HealthQuery), responses((status = 200, description = "The last count", body = HealthResponse)))]
+#[get("/-/health")]
+pub(crate) async fn health(_may: MayRead, query: Query<HealthQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+    let (census, counting) = service.health.census(query.fresh.as_deref().is_some_and(is_set)).await?;
+    let (files, counted) = census.map(|census| (census.files, rfc3339(census.began))).unzip();
+    let summary = files.map_or_else(|| "The copies of the files have not been counted yet.".to_owned(), |files| files.summary());
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, counted, counting }))
+}
+
+/// Lists the blobs and objects that have too few copies, or none.
+///
+/// A page may be empty although `next` is set.
+#[utoipa::path(tag = "node", params(AtRiskQuery), responses((status = 200, description = "A page of files", body = AtRiskPage),
+    (status = 400, description = "The cursor is invalid", content_type = "application/problem+json")))]
+#[get("/-/health/files")]
+pub(crate) async fn at_risk(
+    _may: MayRead,
+    request: HttpRequest,
+    query: Query<AtRiskQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let least = if query.lost.as_deref().is_some_and(is_set) { Safety::Unavailable } else { Safety::UnderReplicated };
+    let (origin, now, mut blobs) = (origin_of(&request, &service.settings), (service.wall)(), Vec::new());
+    let describe = |file: SurveyedFile| {
+        let mut blob = BlobResponse::new(&origin, file.blob, file.version, Some(&file.payload), now);
+        blob.copies = Some(file.copies);
+        blob
+    };
+    let mut next = query.after.as_deref().map(str::parse::<BlobId>).transpose()?;
+    for _ in 0..PAGES {
+        let files;
+        (files, next) = service.health.surveyor.page(next, least).await?;
+        blobs.extend(files.into_iter().map(describe));
+        if next.is_none() || blobs.len() >= MAX_LISTED {
+            break;
+        }
+    }
+    let absent = absent(&service.driver.members().await?);
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage { blobs, absent, next: next.map(|blob| blob.to_string()) }))
+}
+
+/// The ids of the members that may come back with a copy.
+fn absent(members: &[MemberView]) -> Vec<String> {
+    let may_return = |view: &&MemberView| view.member.state != MemberState::Forgotten && !is_answering(view);
+    members.iter().filter(may_return).map(|view| view.member.id.to_string()).collect()
+}
+
+/// Adds the last count to the metrics. Until there is one, they are absent.
+pub(super) async fn register(registry: &mut Registry, service: &Service) -> Result<(), Error> {
+    let (Some(census), _) = service.health.census(false).await? else { return Ok(()) };
+    let FileCounts { replicated, copying, under_replicated, unavailable, lost } = census.files;
+    let files = Family::<[(&'static str, &'static str); 1], Gauge<u64, AtomicU64>>::default();
+    for (state, count) in [
+        ("replicated", replicated),
+        ("copying", copying),
+        ("under_replicated", under_replicated),
+        ("unavailable", unavailable),
+        ("lost", lost),
+    ] {
+        files.get_or_create(&[("state", state)]).set(count);
+    }
+    registry.register("files", "Blobs and objects of the whole network, by the state of their copies", files);
+    let began = ConstGauge::new(census.began.0 / 1000);
+    registry.register("files_counted_timestamp_seconds", "Unix time at which the last count of the files began", began);
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Response types of `/-/health` and `/-/health/files`, which tell whether the files of the network have their copies.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::blobs::BlobResponse;
+
+/// Whether the data of the whole network is safe.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct HealthResponse {
+    /// The answer in one sentence.
+    pub summary: String,
+    /// The result of the last count, or null until the first one has finished.
+    pub files: Option<FileCounts>,
+    /// When that count began, in RFC 3339 format.
+    pub counted: Option<String>,
+    /// Whether a newer count is under way.
+    pub counting: bool,
+}
+
+/// The blobs and objects of the network, by the state of their copies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema)]
+pub struct FileCounts {
+    /// Files that have all their copies.
+    pub replicated: u64,
+    /// Files that were written in the last minute, and have some of their copies.
+    pub copying: u64,
+    /// Older files that have too few copies on the nodes that answer.
+    pub under_replicated: u64,
+    /// Files without a copy on the nodes that answer. Another member may still have one.
+    pub unavailable: u64,
+    /// Files of which no member has a copy.
+    pub lost: u64,
+}
+
+/// A page of the blobs and objects that lack copies.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct AtRiskPage {
+    /// The blobs and objects, each with its number of copies.
+    pub blobs: Vec<BlobResponse>,
+    /// The ids of the members that are down but not forgotten. They may have further copies.
+    pub absent: Vec<String>,
+    /// The cursor for the next page, or null on the last page. Any page may be empty.
+    pub next: Option<String>,
+}
+
+impl FileCounts {
+    /// The counts in one sentence, the worst state first.
+    pub fn summary(&self) -> String {
+        let total = self.replicated + self.copying + self.under_replicated + self.unavailable + self.lost;
+        let states = [
+            (self.lost, "is lost", "are lost"),
+            (self.unavailable, "has no copy on a node that answers", "have no copy on a node that answers"),
+            (self.under_replicated, "has too few copies", "have too few copies"),
+            (self.copying, "is still being copied", "are still being copied"),
+            (self.replicated, "has all its copies", "have all their copies"),
+        ];
+        let describe = |(count, one, many): (u64, &str, &str)| format!("{count} {}", if count == 1 { one } else { many });
+        let parts = Vec::from_iter(states.into_iter().filter(|(count, ..)| *count > 0).map(describe));
+        match total {
+            0 => "No files are stored.".to_owned(),
+            2.. if total == self.replicated => format!("All {total} files have all their copies."),
+            _ => format!("Of {total} {}, {}.", if total == 1 { "file" } else { "files" }, parts.join(", ")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_begins_with_the_worst() {
+        let none = FileCounts::default();
+        for (files, summary) in [
+            (none, "No files are stored."),
+            (FileCounts { replicated: 1, ..none }, "Of 1 file, 1 has all its copies."),
+            (FileCounts { replicated: 7, ..none }, "All 7 files have all their copies."),
+            (
+                FileCounts { replicated: 7, under_replicated: 2, lost: 1, ..none },
+                "Of 10 files, 1 is lost, 2 have too few copies, 7 have all their copies.",
+            ),
+        ] {
+            assert_eq!(files.summary(), summary);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Finds out how many copies each file has, one page of records at a time.
+//!
+//! Every node has every record, so any node can survey the whole network: it asks the other members which of the
+//! payloads they keep.
+//!
+//! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A payload that moves
+//!    between two nodes can escape one count.
+//! 2. A file that is overwritten or deleted during the survey is not reported, because its old bytes may be gone.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::model::item::{KeyHash, RecordKey, first_key};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::store::Missing;
+use gossip_cdn_protocol::wire::MAX_COUNTED;
+use gossip_cdn_protocol::{BlobId, Payload, Record, Store as _, Version, VersionId, WallTime};
+use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_store::Store;
+
+use crate::Error;
+
+/// A file may lack copies for so long after its upload, before that counts as a risk.
+const COPYING: Duration = Duration::from_secs(60);
+
+/// The state of a file's copies, from the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Safety {
+    /// It has all its copies.
+    Replicated,
+    /// It is new, and has some of its copies.
+    Copying,
+    /// It has too few copies on the nodes that answer.
+    UnderReplicated,
+    /// No node that answers has it, but another member may.
+    Unavailable,
+    /// No member has it.
+    Lost,
+}
+
+/// A blob or object, and its copies.
+#[derive(Debug, Clone)]
+pub struct SurveyedFile {
+    /// Its GUID.
+    pub blob: BlobId,
+    /// Its winning version.
+    pub version: VersionId,
+    /// The payload of that version.
+    pub payload: Payload,
+    /// How many of the nodes that answer keep it.
+    pub copies: usize,
+    /// What that means.
+    pub safety: Safety,
+}
+
+/// Surveys the loose blobs, and the objects of one owner.
+#[derive(Clone)]
+pub struct Surveyor {
+    pub(crate) store: Store,
+    pub(crate) driver: Handle,
+    pub(crate) owner: OwnerId,
+    pub(crate) wall: fn() -> WallTime,
+}
+
+impl Surveyor {
+    /// Surveys a page of records, and returns the files that are in the state `least` or a worse one. The page begins
+    /// at `from`, or at the first record. Also returns where the next page begins, if there is one.
+    pub async fn page(&self, from: Option<BlobId>, least: Safety) -> Result<(Vec<SurveyedFile>, Option<BlobId>), Error> {
+        let from = from.map_or(first_key(KeyHash(0)), |blob| self.store.key(blob));
+        let mut records = self.store.records(from, MAX_COUNTED + 1, usize::MAX)?;
+        let next = records.split_off(records.len().min(MAX_COUNTED)).pop().map(|(key, _)| key.blob);
+        let mut files = Vec::new();
+        for file in records.iter().filter_map(|(key, record)| self.file_of(*key, record)) {
+            if least < Safety::Unavailable || !self.store.holds(file.payload.hash)? {
+                files.push(file);
+            }
+        }
+        let mut files = self.judge(files).await?;
+        files.retain(|file| file.safety >= least);
+        Ok((files, next))
+    }
+
+    /// Whether that version is the winner of its blob, and no member has its bytes.
+    pub(crate) async fn is_lost(&self, blob: BlobId, version: VersionId, payload: Payload) -> Result<bool, Error> {
+        let judged = self.judge(vec![SurveyedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable }]).await?;
+        Ok(judged.iter().any(|file| file.safety == Safety::Lost))
+    }
+
+    /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in their record.
+    fn file_of(&self, RecordKey { blob, .. }: RecordKey, record: &Record) -> Option<SurveyedFile> {
+        let winner = record.winner().filter(|_| !blob.is_of_key() || blob.owner() == Some(self.owner))?;
+        let payload = winner.content.payload().filter(|payload| !payload.is_settings())?.clone();
+        Some(SurveyedFile { blob, version: winner.id(), payload, copies: 0, safety: Safety::Unavailable })
+    }
+
+    async fn judge(&self, mut files: Vec<SurveyedFile>) -> Result<Vec<SurveyedFile>, Error> {
+        self.count(&mut files).await?;
+        let mut doubtful = Vec::from_iter(files.extract_if(.., |file| file.copies == 0));
+        self.count(&mut doubtful).await?;
+        for file in doubtful {
+            if self.store.blob(file.blob)?.unwrap_or_default().winner().map(Version::id) == Some(file.version) {
+                files.push(file);
+            }
+        }
+        Ok(files)
+    }
+
+    async fn count(&self, files: &mut [SurveyedFile]) -> Result<(), Error> {
+        let named = |file: &SurveyedFile| Missing { hash: file.payload.hash, size: file.payload.size, key: self.store.key(file.blob) };
+        let counts = self.driver.count(&Vec::from_iter(files.iter().map(named))).await?;
+        let now = (self.wall)();
+        for (file, copies) in files.iter_mut().zip(counts.copies) {
+            let is_new = Duration::from_millis(now.0.abs_diff(file.version.stamp.wall().0)) < COPYING;
+            // A cached copy is not counted, but repair can start from it.
+            let is_gone = copies == 0 && !self.store.holds(file.payload.hash)?;
+            file.copies = copies;
+            file.safety = match (is_gone, counts.is_complete) {
+                (true, true) => Safety::Lost,
+                (true, false) => Safety::Unavailable,
+                _ if copies >= counts.wanted => Safety::Replicated,
+                (false, true) if is_new => Safety::Copying,
+                (false, _) => Safety::UnderReplicated,
+            };
+        }
+        Ok(())
+    }
+}

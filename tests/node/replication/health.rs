@@ -1,0 +1,91 @@
+//! Tests that any node tells whether the data of the whole network is safe, and names the files that are not.
+
+use std::collections::BTreeSet;
+
+use gossip_cdn_cluster::{Network, Node, eventually, noise};
+use serde_json::{Value, json};
+
+use crate::commands::cli::{at, run};
+
+const SPACE: u64 = 64 << 20;
+
+/// The result of a count that begins now.
+fn files(node: &Node) -> Value {
+    let mut health = node.get("/-/health?fresh").json();
+    while health["counting"] == true {
+        health = node.get("/-/health").json();
+    }
+    health["files"].clone()
+}
+
+/// The paths of the objects that `ls` lists with that flag.
+fn listed(node: &Node, flag: &str) -> BTreeSet<String> {
+    let ended = run(at(node), &["ls", flag]).expect(0);
+    ended.lines().into_iter().filter_map(|line| Some(format!("/{}", line.rsplit(' ').next()?))).collect()
+}
+
+fn is_dead(node: &Node, id: &str) -> bool {
+    node.get("/members").json()["members"].as_array().unwrap().iter().any(|member| member["id"] == id && member["state"] == "dead")
+}
+
+#[test]
+fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_afterwards() {
+    let mut network = Network::placed(1, &[SPACE; 3]);
+    eventually("all vote", || network.nodes[0].voters().len() == 3);
+    let paths = BTreeSet::from_iter((0..40).map(|n| format!("/app/{n}")));
+    // Uploads at the node that will die leave no cached copy at the others.
+    paths.iter().zip(0..).for_each(|(path, n)| assert!(network.nodes[2].put(path, &noise(100_000, 2 * n + 1)).status < 300));
+    let kept = |network: &Network| network.nodes.iter().map(|node| node.placement("kept").as_u64().unwrap()).sum::<u64>();
+    eventually("each payload is at its keeper only", || kept(&network) <= 41 && files(&network.nodes[0])["replicated"] == 40);
+    let healthy = run(at(&network.nodes[0]), &["doctor"]).expect(0);
+    assert!(healthy.lines()[0].ends_with("All 40 files have all their copies."), "{}", healthy.text());
+
+    let gone = network.nodes.remove(2).id().to_owned();
+    let (node, other) = (&network.nodes[0], &network.nodes[1]);
+    eventually("it is dead", || is_dead(node, &gone));
+    let missing = listed(node, "--lost");
+    let count = |state: &str| {
+        let mut files = json!({"replicated": 40 - missing.len(), "copying": 0, "under_replicated": 0, "unavailable": 0, "lost": 0});
+        files[state] = missing.len().into();
+        files
+    };
+    assert_eq!(files(node), count("unavailable"));
+    let unreadable = missing.first().expect("the dead node kept some of the files");
+    assert!(node.get(unreadable).problem(503).contains("try again later"));
+    assert!(run(at(node), &["forget", &gone]).expect(2).said.contains("--yes"));
+    assert!(is_dead(node, &gone));
+
+    run(at(node), &["forget", &gone, "--yes"]).expect(0);
+    for node in [node, other] {
+        eventually("a scrape notices the loss", || {
+            node.get("/metrics").text().contains(&format!("gossip_cdn_files{{state=\"lost\"}} {}\n", missing.len()))
+        });
+        assert_eq!((files(node), listed(node, "--lost")), (count("lost"), missing.clone()));
+        let report = run(at(node), &["doctor"]).expect(1);
+        assert!(report.lines()[0].starts_with("fault") && report.lines()[0].contains("lost"), "{}", report.text());
+    }
+    assert!(node.get(unreadable).problem(503).contains("is lost"));
+    assert!(paths.difference(&missing).all(|path| node.get(path).status == 200));
+
+    missing.iter().for_each(|path| assert!(node.put(path, path.as_bytes()).status < 300));
+    assert_eq!(files(node)["replicated"], 40);
+}
+
+#[test]
+fn a_dead_node_puts_every_file_at_risk_where_all_nodes_keep_everything() {
+    let mut network = Network::of(2);
+    // More files than one page of the survey, and one of them deleted.
+    let links = Vec::from_iter((0..301).map(|n| network.nodes[0].upload(&format!("{n}.txt"), format!("file {n}").as_bytes())));
+    assert_eq!(network.nodes[0].delete(&links[300]).status, 204);
+    eventually("both nodes have all", || files(&network.nodes[0])["replicated"] == 300);
+    assert_eq!(listed(&network.nodes[0], "--at-risk"), BTreeSet::new());
+
+    let gone = network.nodes.remove(1).id().to_owned();
+    let node = &network.nodes[0];
+    eventually("it is dead", || is_dead(node, &gone));
+    assert_eq!((files(node)["under_replicated"].as_u64(), listed(node, "--at-risk").len()), (Some(300), 300));
+    assert_eq!(listed(node, "--lost"), BTreeSet::new());
+    run(at(node), &["forget", &gone]).expect(0);
+    assert_eq!(files(node)["replicated"], 300);
+    node.get("/-/health/files?after=nonsense").problem(400);
+}
