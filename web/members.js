@@ -25,7 +25,7 @@ function link(member) {
 }
 
 /** What a table tells of each member beyond its state and the node itself. */
-const COLUMNS = ['incarnation', 'version', 'blobs', 'bytes', 'lag', 'exchange'];
+const COLUMNS = ['name', 'version', 'zone', 'voter', 'blobs', 'bytes', 'lag', 'exchange'];
 
 /**
  * Finds out how far behind each living member is, by what it said of itself: the `lag` of a member is what it lacks, in words; it is `old` if
@@ -64,8 +64,10 @@ export function withExchanges(members, exchanges) {
 /** A table of these members. */
 function memberTable(members, forget) {
   const cells = {
-    incarnation: ['number', (member) => count(member.incarnation)],
+    name: ['', (member) => member.name ?? texts.unsaid],
     version: ['', (member) => tame(member.version ?? texts.unsaid)],
+    zone: ['', (member) => tame(member.zone ?? texts.unsaid)],
+    voter: ['', (member) => (member.voter ? texts.yes : texts.no)],
     blobs: ['number', (member) => number(member.blobs, count)],
     bytes: ['number', (member) => number(member.payload_bytes, size)],
     lag: ['lag', (member) => (member.lag ? [
@@ -74,10 +76,12 @@ function memberTable(members, forget) {
     ] : texts.unsaid)],
     exchange: ['', (member) => (member.exchanged ? when(member.exchanged) : texts.none)],
   };
+  // A bootstrap node knows no names, zones or voters.
+  const columns = COLUMNS.filter((column) => 'voter' in members[0] || !['name', 'zone', 'voter'].includes(column));
   const row = (member) => h('tr', { 'data-id': member.id, 'data-state': member.state },
     h('td', null, mark(member.state), member.state === 'alive' ? null : h('span', { className: 'soft small silent' }, member.last_seen ? [`${texts.heard} `, when(member.last_seen)] : texts.never)),
     h('th', { scope: 'row' }, link(member), member.self ? h('span', { className: 'chip' }, texts.self) : null, h('code', { className: 'soft', title: member.id }, brief(member.id))),
-    COLUMNS.map((column) => h('td', { className: cells[column][0], 'data-label': texts[column] }, cells[column][1](member))),
+    columns.map((column) => h('td', { className: cells[column][0], 'data-label': texts[column] }, cells[column][1](member))),
     forget ? h('td', { className: 'act' }, member.state === 'dead' || member.state === 'left'
       ? h('button', { type: 'button', className: 'quiet small', 'aria-label': texts.forgetLabel(host(member.address)), onclick: () => forget(member) }, texts.forget) : null) : null);
   const shown = members.slice(0, ROWS);
@@ -86,7 +90,7 @@ function memberTable(members, forget) {
       h('caption', { className: 'unseen' }, texts.table),
       h('thead', null, h('tr', null,
         h('th', { scope: 'col' }, texts.state), h('th', { scope: 'col' }, texts.node),
-        COLUMNS.map((column) => h('th', { scope: 'col', className: cells[column][0] }, texts[column])),
+        columns.map((column) => h('th', { scope: 'col', className: cells[column][0] }, texts[column])),
         forget ? h('td', null) : null)),
       h('tbody', null, shown.map(row))),
     h('p', { className: 'soft', hidden: members.length <= ROWS }, texts.more(members.length - ROWS)));

@@ -149,7 +149,7 @@ export const network = {
   kinds: { exchange: 'compares records', records: 'sends missing records', rumor: 'gossips updates', payload: 'fetches content', probe: 'checks liveness', members: 'compares member lists', messages: 'relays messages' },
   pause: 'Pause animation', resume: 'Resume animation',
   table: 'Members',
-  state: 'State', node: 'Node', incarnation: 'Incarnation', version: 'Version', bytes: 'Bytes', lag: 'Lag', heard: 'last seen', exchange: 'Last exchange',
+  state: 'State', node: 'Node', name: 'Name', version: 'Version', zone: 'Zone', voter: 'Voter', yes: 'yes', no: 'no', bytes: 'Bytes', lag: 'Lag', heard: 'last seen', exchange: 'Last exchange',
   self: 'this node', unsaid: '–', never: 'never seen', none: 'none recently',
   inStep: 'none', differs: 'records differ', said: 'reported',
   lacksRecords: (number) => plural(number, 'record', 'records'), lacksPayloads: (number) => plural(number, 'payload', 'payloads'), lacksMessages: (number) => plural(number, 'message', 'messages'),

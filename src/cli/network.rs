@@ -6,6 +6,7 @@ use clap::Args;
 use gossip_cdn_protocol::NodeId;
 use serde_json::Value;
 
+use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::health::{Files, Health};
 use super::list::delete;
@@ -18,7 +19,8 @@ const WATCH: Duration = Duration::from_secs(1);
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
 /// What `status` shows without `--all`.
-const BRIEF: [&str; 12] = [
+const BRIEF: [&str; 13] = [
+    "name",
     "address",
     "id",
     "version",
@@ -106,7 +108,7 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
     let mut reached = false;
     loop {
         every.tick().await;
-        match client.json::<Value>("/members").await {
+        match named_members(&client).await {
             Ok(found) => {
                 reached = true;
                 let clear = if watch && is_watched() { CLEAR } else { "" };
@@ -120,6 +122,16 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
             return Ok(Tally::default());
         }
     }
+}
+
+/// The membership list, with the name and the version that each member has reported to the node.
+async fn named_members(client: &Client) -> Result<Value, CommandError> {
+    let (map, mut found): (Value, Value) = (client.json("/network").await?, client.json("/members").await?);
+    for member in found.get_mut("members").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
+        let report = entries(&map, "nodes").find(|node| node.get("id") == member.get("id")).unwrap_or(&Value::Null);
+        member.extend(["name", "version"].map(|field| (field.to_owned(), report[field].clone())));
+    }
+    Ok(found)
 }
 
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
@@ -141,10 +153,16 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
 }
 
 fn rows(found: &Value) -> String {
-    let fields = ["id", "address", "state", "incarnation", "last_seen", "owner"];
-    let mut rows: Vec<_> = entries(found, "members").map(|member| fields.map(|field| text_of(member, field)).to_vec()).collect();
-    rows.sort_by(|one, other| one[1].cmp(&other[1]));
-    rows.insert(0, ["ID", "ADDRESS", "STATE", "INCARNATION", "LAST SEEN", "OWNER"].map(String::from).to_vec());
+    let fields = ["id", "name", "address", "state", "version", "zone", "voter", "last_seen", "owner"];
+    let cell = |member: &Value, field: &str| match member[field].as_bool() {
+        Some(flag) => if flag { "yes" } else { "no" }.to_owned(),
+        None if member[field].is_null() => "-".to_owned(),
+        None => text_of(member, field),
+    };
+    let mut members = Vec::from_iter(entries(found, "members"));
+    members.sort_by_key(|member| member["address"].as_str());
+    let mut rows = vec![fields.map(|field| field.to_uppercase().replace('_', " ")).to_vec()];
+    rows.extend(members.into_iter().map(|member| fields.map(|field| cell(member, field)).to_vec()));
     // Nodes of an open network have no owners.
     if entries(found, "members").all(|member| member["owner"].is_null()) {
         rows.iter_mut().for_each(|row| row.truncate(fields.len() - 1));

@@ -30,6 +30,7 @@ use gossip_cdn_protocol::model::layout::{CopyCount, MAX_ZONE, PlacementConfig};
 use gossip_cdn_protocol::model::member::{MAX_ADDRESS, is_base_url};
 use gossip_cdn_protocol::model::object;
 use gossip_cdn_runtime::enrolment::Password;
+use gossip_cdn_schema::members::{MAX_NAME, is_node_name};
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::logging::{DEFAULT_FILTER, LogFormat};
@@ -92,6 +93,8 @@ pub struct ConfigError(String);
 /// The configuration of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
+    /// The name under which people see the node.
+    pub name: String,
     /// Where to listen; port 0 takes a free one.
     pub listen: SocketAddr,
     /// The data folder; if `None`, one named after the port, which is known only when it is bound.
@@ -205,6 +208,7 @@ impl NodeConfig {
         let workers = flags.workers.or(file.workers);
         let (hosts, sites) = hosts::read(stronger(flags.host, file.host))?;
         let config = Self {
+            name: node_name(flags.name.or(file.name))?,
             listen: flags.listen.or(file.listen).unwrap_or(LISTEN),
             data: flags.data.or(file.data),
             bootstrap_unsaid: bootstrap.is_none(),
@@ -333,6 +337,7 @@ impl NodeConfig {
     /// The settings of the public routes. `closed`: the node belongs to a closed network.
     pub(crate) fn http_settings(&self, advertised: &Advertised, closed: bool, admin_key: Option<AdminKey>) -> Settings {
         Settings {
+            name: self.name.clone(),
             address: advertised.url.clone(),
             is_address_unknown: advertised.is_unknown,
             public_url: self.public_url.clone(),
@@ -351,6 +356,15 @@ impl NodeConfig {
             client_timeout: self.client_timeout,
             sites: self.sites.clone(),
         }
+    }
+}
+
+/// The given name, or else the machine's host name. An unusual host name does not keep the node from starting.
+fn node_name(given: Option<String>) -> Result<String, ConfigError> {
+    match given {
+        Some(name) if is_node_name(&name) => Ok(name),
+        Some(name) => Err(ConfigError(format!("--name {name:?} is not valid: use 1 to {MAX_NAME} ASCII letters, digits, '-', '_' or '.'"))),
+        None => Ok(rustix::system::uname().nodename().to_str().ok().filter(|name| is_node_name(name)).unwrap_or("unnamed").to_owned()),
     }
 }
 
@@ -587,6 +601,7 @@ mod tests {
             ("--client-rate 1GiB", "--client-rate"),
             ("--cache 1", "--cache"),
             ("--workers 1000", "--workers"),
+            ("--name a/b", "--name"),
             ("--bootstrap https://a", "--bootstrap"),
             ("--bootstrap 10.0.0.1:7700", "--bootstrap"),
             ("--advertise http://a/b", "--advertise"),

@@ -53,6 +53,8 @@ pub struct NodeView {
 /// The status that a member reports about itself. All fields are null until its first report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Report {
+    /// The member's name. A bootstrap node does not know it.
+    pub name: Option<String>,
     /// The member's software version.
     pub version: Option<String>,
     /// The number of blobs, excluding deleted ones.

@@ -3,6 +3,14 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// Longest name of a node, in bytes. Linux has the same limit for host names.
+pub const MAX_NAME: usize = 64;
+
+/// Whether a text can be the name of a node: one word of ASCII letters, digits, `-`, `_` and `.`.
+pub fn is_node_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
 /// The membership list.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Members {
@@ -28,10 +36,19 @@ pub struct MemberResponse {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub overbooked: bool,
+    /// True if the member has its owner's key, and so can invite and expel nodes; otherwise absent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub has_owner_key: bool,
     /// `alive`, `suspect`, `dead`, `left`, `forgotten` or `expelled`.
     pub state: &'static str,
     /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
     pub incarnation: u64,
+    /// The member's zone (failure domain). Null if it has none, if `copies` is `all`, or if it has been away for so
+    /// long that other nodes have taken over its copies.
+    pub zone: Option<String>,
+    /// Whether the member votes on the order of writes and messages.
+    pub voter: bool,
     /// The time of the last contact with the member, or null if there has been none since this node started.
     pub last_seen: Option<String>,
     /// Whether the member is the node that sent this response.

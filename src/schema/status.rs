@@ -10,6 +10,8 @@ use utoipa::ToSchema;
 pub struct StatusResponse {
     /// The node id.
     pub id: String,
+    /// The node's name, which is only a label for people.
+    pub name: String,
     /// The node's base URL.
     pub address: String,
     /// The name of the node's cluster.

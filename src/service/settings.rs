@@ -11,6 +11,8 @@ use crate::blobs::Limits;
 /// The operator's settings for the APIs.
 #[derive(Debug, Clone)]
 pub struct Settings {
+    /// The node's name, which is only a label for people.
+    pub name: String,
     /// The base URL under which other nodes reach this one.
     pub address: String,
     /// Whether the node has found no address of its own, so that `address` is only the loopback address.

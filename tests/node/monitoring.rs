@@ -1,4 +1,4 @@
-//! Tests the metrics of requests, buckets, voters and certificates, and that the files in `deploy/` fit them.
+//! Tests the metrics, that the files in `deploy/` fit them, and the names of nodes.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use gossip_cdn_cluster::{Network, Node, eventually, key_id, noise, send};
 
+use crate::access::closed::run;
 use crate::access::tls::certify;
 
 const SITE: (&str, &str) = ("host", "www.example.org");
@@ -167,4 +168,19 @@ fn every_metric_in_the_alert_rules_and_the_dashboard_exists() {
             assert!(text.contains(&format!("{{state=\"{state}\"}}")), "{state}");
         }
     }
+}
+
+#[test]
+fn members_shows_the_name_the_version_the_zone_and_the_vote_even_of_a_node_that_has_left() {
+    let first = Node::locked_with(&["--zone", "attic"]);
+    let mut second = first.add_member(&["--name", "birch", "--zone", "barn", "--no-vote"]);
+    let host = String::from_utf8(Command::new("uname").arg("-n").output().unwrap().stdout).unwrap();
+    let (version, first_id, second_id) = (env!("CARGO_PKG_VERSION"), first.id(), second.id().to_owned());
+    let second_url = second.server.url.clone();
+    let shows = |row: String| run(&first, &["members"]).split_whitespace().collect::<Vec<_>>().join(" ").contains(&row);
+    eventually("it shows itself", || shows(format!("{first_id} {} {} alive {version} attic yes", host.trim(), first.server.url)));
+    eventually("it shows the other", || shows(format!("{second_id} birch {second_url} alive {version} barn no")));
+    assert_eq!(value(&second, &format!(r#"node_info{{id="{second_id}",name="birch",zone="barn"}}"#)), 1);
+    second.server.terminate();
+    eventually("it remembers the other", || shows(format!("{second_id} birch {second_url} left {version} barn no")));
 }

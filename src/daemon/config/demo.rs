@@ -49,6 +49,7 @@ impl DemoConfig {
     pub fn nodes(&self, bootstrap: SocketAddr) -> impl Iterator<Item = NodeConfig> + '_ {
         let ignored = KeyVariables::read().names();
         (1..=self.nodes).map(move |number| NodeConfig {
+            name: format!("node-{number}"),
             listen: self.listen(number),
             data: Some(self.data.join(format!("node-{number}"))),
             bootstrap: vec![format!("http://{bootstrap}")],

@@ -27,6 +27,10 @@ pub struct NodeArgs {
     #[serde(skip)]
     #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG")]
     pub(super) config: Option<PathBuf>,
+    /// Name of this node in `gossip-cdn members`, the web UI and the metrics [default: the machine's host name]
+    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_NAME")]
+    #[serde(deserialize_with = "as_flag")]
+    pub(super) name: Option<String>,
     /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701]
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen)]
     pub(super) listen: Option<SocketAddr>,

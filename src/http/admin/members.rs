@@ -7,8 +7,9 @@ use actix_web::web::{Data, Path};
 use actix_web::{HttpResponse, delete, get, post};
 use gossip_cdn_protocol::io::{CallError, MemberView};
 use gossip_cdn_protocol::model::admission;
+use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::model::member::is_base_url;
-use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
+use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::{Error, Service};
@@ -25,11 +26,7 @@ use crate::errors::{
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
 #[get("/members")]
 pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let now = (service.wall)();
-    let members = service.driver.members().await?;
-    let overbooked = admission::overbooked(members.iter().map(|view| &view.member));
-    let members =
-        members.iter().map(|view| MemberResponse { overbooked: overbooked.contains(&view.member.id), ..shown(view, now) }).collect();
+    let members = describe(&service, &service.driver.members().await?).await?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(Members { members }))
 }
 
@@ -54,7 +51,7 @@ pub(crate) async fn introduce(
     match service.driver.introduce(address.clone()).await? {
         Ok(member) => {
             let view = MemberView { member, is_self: false, last_heard: Some(Duration::ZERO) };
-            Ok(HttpResponse::Ok().json(shown(&view, (service.wall)())))
+            Ok(HttpResponse::Ok().json(describe(&service, &[view]).await?.pop()))
         }
         Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => {
             Ok(HttpResponse::Accepted().insert_header((header::RETRY_AFTER, "5")).json(serde_json::json!({ "address": address })))
@@ -88,18 +85,27 @@ pub(super) fn is_answering(view: &MemberView) -> bool {
     view.is_self || view.member.state == MemberState::Alive && view.last_heard.is_some()
 }
 
-fn shown(view: &MemberView, now: WallTime) -> MemberResponse {
-    let MemberView { member, is_self, last_heard } = view;
-    let ago = if *is_self { Some(Duration::ZERO) } else { *last_heard };
-    MemberResponse {
+/// The zone of a node that takes part in placement.
+pub(super) fn zone_of(placement: &PlacementStatus, id: NodeId) -> Option<String> {
+    placement.candidates.iter().find(|candidate| candidate.id == id)?.offer.zone.clone()
+}
+
+async fn describe(service: &Service, views: &[MemberView]) -> Result<Vec<MemberResponse>, Error> {
+    let (voters, placement) = (service.driver.status().await?.history.epoch.voters, service.driver.placement().await?);
+    let (overbooked, now) = (admission::overbooked(views.iter().map(|view| &view.member)), (service.wall)());
+    let describe = |MemberView { member, is_self, last_heard }: &MemberView| MemberResponse {
         id: member.id.to_string(),
         address: member.address.clone(),
         owner: member.owner_name().map(str::to_owned),
         owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
-        overbooked: false,
+        overbooked: overbooked.contains(&member.id),
+        has_owner_key: member.has_owner_key(),
         state: member.shown_state(),
         incarnation: member.incarnation,
-        last_seen: ago.map(|ago| rfc3339(before(now, ago))),
+        zone: zone_of(&placement, member.id),
+        voter: voters.contains(&member.id),
+        last_seen: is_self.then_some(Duration::ZERO).or(*last_heard).map(|ago| rfc3339(before(now, ago))),
         is_self: *is_self,
-    }
+    };
+    Ok(views.iter().map(describe).collect())
 }

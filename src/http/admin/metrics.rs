@@ -15,7 +15,7 @@ use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
-use gossip_cdn_protocol::{MemberState, Store as _, wire};
+use gossip_cdn_protocol::{MemberState, NodeId, Store as _, wire};
 use gossip_cdn_server::exposition::{self, Samples};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
 use gossip_cdn_service::blobs::Counts;
@@ -27,7 +27,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::State;
-use crate::admin::members::is_answering;
+use crate::admin::members::{is_answering, zone_of};
 use crate::admin::status;
 use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;
@@ -42,15 +42,15 @@ pub(crate) async fn metrics(
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
     let status = service.driver.status().await?;
+    let placement = service.driver.placement().await?;
     let mut registry = Registry::with_prefix("gossip_cdn");
-    identity(&mut registry, &state, &status);
+    identity(&mut registry, &service, &state, status.id, &placement);
     state.requests.register(&mut registry);
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;
     disk(&mut registry, &service);
     members(&mut registry, &status, &service.driver.members().await?);
     pools(&mut registry, &service);
-    let placement = service.driver.placement().await?;
     gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
     history(&mut registry, &status.history);
     counters(&mut registry, &service, &status);
@@ -60,12 +60,12 @@ pub(crate) async fn metrics(
 }
 
 /// Which node and which build this is, and when its certificate expires.
-fn identity(registry: &mut Registry, state: &State, status: &Status) {
+fn identity(registry: &mut Registry, service: &Service, state: &State, id: NodeId, placement: &PlacementStatus) {
     let info = |labels| Samples::Gauges([(labels, 1)].into());
     let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("protocol", wire::VERSION.to_string())];
     registry.register("build_info", "Always 1; the labels show the software version and the protocol version", info(build));
-    let node = vec![("id", status.id.to_string())];
-    registry.register("node_info", "Always 1; the label shows the id of this node", info(node));
+    let node = vec![("id", id.to_string()), ("name", service.settings.name.clone()), ("zone", zone_of(placement, id).unwrap_or_default())];
+    registry.register("node_info", "Always 1; the labels show the id, the name and the zone of this node", info(node));
     if let Some(expiry) = (state.certificate_expiry)() {
         let help = "Unix time at which the TLS certificate for clients expires; 0 until one has been obtained";
         register_gauges(registry, &[("certificate_expiry_timestamp_seconds", help, expiry.0 / 1000)]);

@@ -35,6 +35,7 @@ pub(crate) async fn network(_may: MayRead, service: Data<Service>, state: Data<S
 
 fn own(service: &Service, status: &Status) -> Report {
     Report {
+        name: Some(service.settings.name.clone()),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         blobs: Some(service.store.usage().live_blobs),
         records: Some(status.root.count),

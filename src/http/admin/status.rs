@@ -124,6 +124,7 @@ pub(crate) async fn status(
     let misbehaviour = misbehaviour(&state, &told);
     let answer = StatusResponse {
         id: told.id.to_string(),
+        name: service.settings.name.clone(),
         address: service.settings.address.clone(),
         cluster: told.cluster,
         refused: told.refused,

@@ -18,6 +18,7 @@ use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_schema::map::Report;
+use gossip_cdn_schema::members::is_node_name;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -91,6 +92,7 @@ fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
     #[derive(Deserialize)]
     struct Status {
         id: NodeId,
+        name: Option<String>,
         #[serde(flatten)]
         program: Program,
         payload_bytes: u64,
@@ -107,8 +109,9 @@ fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
     struct Epoch {
         history: Option<Uuid>,
     }
-    let Status { id: said, program, payload_bytes, root, wanted, history, epoch } = serde_json::from_slice(body).ok()?;
+    let Status { id: said, name, program, payload_bytes, root, wanted, history, epoch } = serde_json::from_slice(body).ok()?;
     (said == id && program.is_plain()).then(|| Report {
+        name: name.filter(|name| is_node_name(name)),
         version: Some(program.version),
         blobs: Some(program.blobs),
         records: Some(root.count),
@@ -160,6 +163,10 @@ mod tests {
         assert_eq!(told(id, |status| status["id"] = other.to_string().into()), None);
         for version in ["1.2 <b>", "\u{202e}1", &"1".repeat(33)] {
             assert_eq!(told(id, |status| status["version"] = version.into()), None, "{version}");
+        }
+        assert_eq!(report.name, None, "a node without a name still reports");
+        for (name, is_plain) in [("eu-1.example", true), ("a b", false), ("\u{1b}[2J", false), (&"a".repeat(65), false)] {
+            assert_eq!(told(id, |status| status["name"] = name.into()).unwrap().name.is_some(), is_plain, "{name}");
         }
         assert_eq!(told(id, |status| status["root"] = "secret".into()), None);
         assert!(told(id, |status| status["epoch"]["history"] = serde_json::Value::Null).is_some_and(|report| report.history.is_none()));

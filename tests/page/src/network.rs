@@ -84,6 +84,19 @@ fn what_every_member_has_and_lacks_stands_in_the_table() {
 }
 
 #[test]
+fn the_table_shows_the_name_the_zone_and_the_vote_of_each_member() {
+    let first = Node::start(&["--no-bootstrap", "--found", "--name", "alder", "--zone", "attic"]);
+    let second = Node::start(&["--no-bootstrap", "--no-vote", "--name", "birch", "--zone", "barn"]);
+    first.introduce(&second);
+    let browser = Browser::at(&first.url("/#/network"));
+    for (node, texts) in [(&first, ["alder", "attic", "yes"]), (&second, ["birch", "barn", "no"])] {
+        for (column, text) in ["Name", "Zone", "Voter"].into_iter().zip(texts) {
+            browser.says(&format!("tr[data-id=\"{}\"] [data-label={column}]", node.id()), text);
+        }
+    }
+}
+
+#[test]
 fn the_bootstrap_node_shows_the_whole_network_live() {
     let mut network = Network::of(3);
     network.nodes[0].upload("a.txt", b"a");
