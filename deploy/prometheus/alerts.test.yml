@@ -196,12 +196,14 @@ tests:
     interval: 1m
     input_series:
       - {series: 'gossip_cdn_disk_size_bytes{job="gossip-cdn", instance="a"}', values: 100x15}
-      - {series: 'gossip_cdn_disk_free_bytes{job="gossip-cdn", instance="a"}', values: 12x15}
+      - {series: 'gossip_cdn_disk_free_bytes{job="gossip-cdn", instance="a"}', values: 17x15}
       - {series: 'gossip_cdn_disk_reserve_bytes{job="gossip-cdn", instance="a"}', values: 5x15}
+      - {series: 'gossip_cdn_disk_headroom_bytes{job="gossip-cdn", instance="a"}', values: 5x15}
       - {series: 'gossip_cdn_cache_bytes{job="gossip-cdn", instance="a"}', values: 0x15}
       - {series: 'gossip_cdn_disk_size_bytes{job="gossip-cdn", instance="b"}', values: 100x15}
-      - {series: 'gossip_cdn_disk_free_bytes{job="gossip-cdn", instance="b"}', values: 12x15}
+      - {series: 'gossip_cdn_disk_free_bytes{job="gossip-cdn", instance="b"}', values: 17x15}
       - {series: 'gossip_cdn_disk_reserve_bytes{job="gossip-cdn", instance="b"}', values: 5x15}
+      - {series: 'gossip_cdn_disk_headroom_bytes{job="gossip-cdn", instance="b"}', values: 5x15}
       - {series: 'gossip_cdn_cache_bytes{job="gossip-cdn", instance="b"}', values: 50x15}
     promql_expr_test:
       - {expr: *firing, eval_time: 14m, exp_samples: []}

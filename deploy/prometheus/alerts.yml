@@ -132,8 +132,10 @@ groups:
       # The cache may fill the disk, but it is evicted when the space is needed.
       - alert: GossipCdnDiskAlmostFull
         expr: >-
-          (gossip_cdn_disk_free_bytes - gossip_cdn_disk_reserve_bytes + gossip_cdn_cache_bytes)
-          / gossip_cdn_disk_size_bytes < 0.1
+          (
+            gossip_cdn_disk_free_bytes + gossip_cdn_cache_bytes
+            - gossip_cdn_disk_reserve_bytes - gossip_cdn_disk_headroom_bytes
+          ) / gossip_cdn_disk_size_bytes < 0.1
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -91,7 +91,8 @@ fn disk(registry: &mut Registry, service: &Service) {
     let gauges = [
         ("disk_size_bytes", "Size of the file system that holds the data folder", disk.size),
         ("disk_free_bytes", "Free space on that file system, including the reserve", disk.free),
-        ("disk_reserve_bytes", "Free space that uploads may not use", disk.reserve),
+        ("disk_reserve_bytes", "Space that the node keeps free, even of metadata", disk.reserve),
+        ("disk_headroom_bytes", "Space above the reserve that metadata may use, but uploads may not", disk.headroom),
     ];
     register_gauges(registry, &gauges);
 }
