@@ -7,7 +7,6 @@ use actix_web::web::Data;
 use gossip_cdn_http as http;
 use gossip_cdn_s3 as s3;
 use gossip_cdn_server::guard::Guards;
-use gossip_cdn_server::request::note;
 use gossip_cdn_service::Service;
 
 /// Middleware. Sites come first, because no request to the name of a bucket may reach an API.
@@ -20,8 +19,7 @@ pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: N
     if s3::is_s3(request.request()) {
         return Box::pin(s3::serve(request)).await;
     }
-    let kind = http::kind_of(request.request());
-    note(request.request(), |details| details.kind = kind);
+    http::note_kind(request.request());
     // DNS rebinding gains nothing at a locked node, because the attacker's page has no key. So any host name will do.
     let is_locked = request.app_data::<Data<Service>>().is_some_and(|service| service.settings.is_locked);
     if let Err(problem) = if is_locked { guards.origins.check(request.head()) } else { guards.check(request.head()) } {

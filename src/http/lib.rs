@@ -62,7 +62,7 @@ use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
 use self::buckets::objects;
 pub use self::messages::describe as describe_message;
-pub use self::operations::kind_of;
+pub use self::operations::note_kind;
 pub use self::site::Site;
 
 /// Tells when the node's certificate for clients expires; `None` if the node is not meant to have one.

@@ -9,12 +9,18 @@ use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::keys::split;
 use gossip_cdn_schema::links::is_payload;
 use gossip_cdn_server::request::metrics::{self, RequestKind};
+use gossip_cdn_server::request::note;
 
 use crate::auth::service_of;
 use crate::buckets::keys::KeyPath;
 
-/// The kind of a request to the native API, or of a call from another node.
-pub fn kind_of(request: &HttpRequest) -> RequestKind {
+/// Labels a request to the native API, or a call from another node.
+pub fn note_kind(request: &HttpRequest) {
+    let kind = kind_of(request);
+    note(request, |details| details.kind = kind);
+}
+
+fn kind_of(request: &HttpRequest) -> RequestKind {
     let (method, path) = (request.method(), request.path());
     if let Some(call) = path.strip_prefix("/gossip/") {
         let known = gossip::route_names().find(|name| *name == call);
