@@ -1,0 +1,174 @@
+"""Loses files for good, and checks that the operator learns of it within a minute.
+
+First, two of five nodes are destroyed with copies=2, and forgotten. Then the payload folder of a single node is removed
+while the node is stopped. In both cases `doctor` must exit with 1 at every node, `ls --lost` must name exactly the keys
+whose GET fails, and the alert must fire in a real Prometheus. That runs with the configuration and the rules in
+deploy/, and must also accept every query of the dashboard. Needs the program `prometheus`.
+"""
+
+import json
+import random
+import re
+import shutil
+import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import urlencode
+
+from client import BUCKET, Client, now
+from cluster import Cluster, Failure, argument_parser, wait_until
+from network import Network
+
+DEPLOY = Path(__file__).parents[2] / "deploy"
+PROMETHEUS = "127.0.0.1:9090"
+ALERT = "GossipCdnFilesLost"
+# Seconds from the loss until the operator must know.
+LIMIT = 60
+# Small payloads are stored in the database, and large ones as files.
+SIZES = 1000, 100_000, 100_000
+OBJECTS = {f"key{number}": random.randbytes(SIZES[number % len(SIZES)]) for number in range(90)}
+
+
+def expect(claim, otherwise):
+    if not claim:
+        raise Failure(otherwise)
+
+
+def command(node, *words):
+    """Runs the command line as the operator."""
+    line = [node.binary, *words, "--node", f"http://{node.authority}"]
+    return subprocess.run(line, capture_output=True, text=True, env={"HOME": node.data.parent, **node.credentials})
+
+
+def output(node, *words):
+    ended = command(node, *words)
+    expect(ended.returncode == 0, f"{words} at node {node.number} exited with {ended.returncode}: {ended.stderr}")
+    return ended.stdout
+
+
+def query(expression):
+    """The series that Prometheus finds, or `None` while it is starting."""
+    answer = Client(PROMETHEUS, 30).send("GET", f"/api/v1/query?{urlencode({'query': expression})}")
+    expect(answer.status not in (400, 422), f"Prometheus rejects {expression}: {answer.body}")
+    return json.loads(answer.body)["data"]["result"] if answer.status == 200 else None
+
+
+def firing():
+    return sorted({series["metric"]["alertname"] for series in query('ALERTS{alertstate="firing"}')})
+
+
+@contextmanager
+def prometheus(cluster):
+    """Sets up Prometheus as deploy/README.md says."""
+    folder = cluster.folder / "prometheus"
+    shutil.copytree(DEPLOY / "prometheus", folder)
+    key = json.loads(output(cluster.nodes[0], "key", "create", "prometheus", "--may", "metrics", "--json"))
+    (folder / "gossip-cdn.key").write_text(f"{key['id']}:{key['secret']}\n")
+    config, targets = folder / "prometheus.yml", json.dumps([node.authority for node in cluster.nodes])
+    config.write_text(re.sub("targets: .*", f"targets: {targets}", config.read_text()))
+    flags = f"--config.file={config}", f"--storage.tsdb.path={folder}/data", f"--web.listen-address={PROMETHEUS}"
+    with open(folder / "log", "w") as log, subprocess.Popen(["prometheus", *flags], stderr=log) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def fill(cluster):
+    """Uploads the objects, and waits until Prometheus hears from every node that they are safe."""
+    for number, (key, content) in enumerate(OBJECTS.items()):
+        # A node caches what it receives. So the nodes that will be destroyed take the uploads.
+        node = cluster.nodes[-2:][number % min(2, len(cluster.nodes))]
+        expect(node.client().s3("PUT", key, content).status == 200, f"the upload of {key} failed")
+    wait_until("the copies are made", lambda: all(node.has_repaired() for node in cluster.nodes))
+    safe = f'gossip_cdn_files{{state="replicated"}} == {len(OBJECTS)}'
+    wait_until("Prometheus has scraped every node", lambda: len(query(safe) or []) == len(cluster.nodes))
+    expect(not firing(), f"alerts fire in a healthy network: {firing()}")
+    for node in cluster.nodes:
+        output(node, "doctor")
+
+
+def check_dashboard():
+    """The lowest bar for a panel: Prometheus accepts its queries."""
+    panels = json.loads((DEPLOY / "grafana/dashboard.json").read_text())["panels"]
+    for target in (target for panel in panels for target in panel.get("targets", [])):
+        query(target["expr"].replace("$job", "gossip-cdn").replace("$instance", ".*").replace("$__rate_interval", "1m"))
+
+
+def failing_keys(node):
+    def fails(key):
+        answer = node.client(timeout=120).s3("GET", key)
+        expect(answer.status != 200 or answer.body == OBJECTS[key], f"node {node.number} sent wrong bytes for {key}")
+        return answer.status != 200
+
+    with ThreadPoolExecutor(8) as pool:
+        return {key for key, has_failed in zip(OBJECTS, pool.map(fails, OBJECTS)) if has_failed}
+
+
+def check_loss(nodes, since):
+    """No object is read until the end, because a failed read could tell a node what it should find out by itself."""
+
+    def wait(what, probe):
+        result = wait_until(what, probe)
+        print(f"  after {now() - since:4.1f} s: {what}")
+        expect(now() - since <= LIMIT, f"that took more than {LIMIT} s")
+        return result
+
+    def lost_keys(node):
+        return set(re.findall(f" {BUCKET}/(\\S+)$", output(node, "ls", "--lost"), re.MULTILINE))
+
+    def reports_loss(node):
+        ended = command(node, "doctor")
+        return ended.returncode == 1 and "lost" in ended.stdout.splitlines()[0]
+
+    wait("doctor reports lost files and exits with 1 at every node", lambda: all(map(reports_loss, nodes)))
+    listed = wait("ls --lost has answered at every node", lambda: [lost_keys(node) for node in nodes])
+    wait(f"{ALERT} fires", lambda: ALERT in firing())
+    counted = int(query('max(gossip_cdn_files{state="lost"})')[0]["value"][1])
+    for node, named in zip(nodes, listed):
+        failing = failing_keys(node)
+        expect(named == failing, f"node {node.number} lists {named - failing} too many, and omits {failing - named}")
+        expect(counted == len(failing), f"Prometheus counts {counted} lost files, but {len(failing)} cannot be read")
+    print(f"  every node names exactly the {counted} of {len(OBJECTS)} keys whose GET fails; alerts: {', '.join(firing())}")
+
+
+def destroy_two_of_five(cluster):
+    survivors, victims = cluster.nodes[:3], cluster.nodes[3:]
+    ids = [node.status()["id"] for node in victims]
+    for node in victims:
+        node.destroy()
+
+    def are_dead():
+        members = json.loads(survivors[0].ask("GET", "/members").body)["members"]
+        return all(member["state"] == "dead" for member in members if member["id"] in ids)
+
+    wait_until("the destroyed nodes are declared dead", are_dead)
+    since = now()
+    output(survivors[0], "forget", *ids, "--yes")
+    check_loss(survivors, since)
+
+
+def remove_payload_folder(cluster):
+    (node,) = cluster.nodes
+    node.stop(signal.SIGTERM)
+    shutil.rmtree(node.data / "payloads")
+    since = now()
+    node.start()
+    check_loss([node], since)
+
+
+def main():
+    binary, network = argument_parser(__doc__, "debug").parse_args().binary, Network()
+    for size, lose in (5, destroy_two_of_five), (1, remove_payload_folder):
+        print(lose.__name__.replace("_", " "))
+        with Cluster(network.add_hosts(size), binary) as cluster, prometheus(cluster):
+            output(cluster.nodes[0], "settings", f"copies={min(size, 2)}")
+            fill(cluster)
+            check_dashboard()
+            lose(cluster)
+
+
+if __name__ == "__main__":
+    main()
