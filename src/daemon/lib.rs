@@ -50,7 +50,7 @@ use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::multipart::MultipartUploads;
 use gossip_cdn_service::{Service, Settings, jobs};
-use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Writer};
+use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Trimmer, Writer};
 use rustls::server::{CertificateType, ClientHello};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -265,6 +265,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     spawn_on(&arbiters[0].handle(), move || transfer_worker.run());
     let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
+    let trimmer = Trimmer::new(store.clone());
+    spawn_on(&arbiters[0].handle(), move || trimmer.run());
     let core = node::Config {
         bootstraps: config.bootstraps_in_use(credentials.is_some()).to_vec(),
         cluster: config.cluster.clone(),

@@ -9,6 +9,7 @@
 
 pub(super) mod health;
 pub(super) mod overlay;
+pub(super) mod trim;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -20,6 +21,7 @@ use health::{Degraded, Health};
 use overlay::Overlay;
 use parking_lot::RwLock;
 use redb::{Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
+use trim::Marks;
 
 use super::folder::faults::{Faults, Operation};
 
@@ -29,13 +31,14 @@ pub(super) struct Database {
     database: RwLock<Option<redb::Database>>,
     cache_bytes: usize,
     pub(super) health: Arc<Health>,
+    pub(super) marks: Marks,
     faults: Faults,
 }
 
 impl Database {
     /// No database is open yet.
     pub(super) fn new(cache_bytes: usize, faults: Faults) -> Self {
-        Self { database: RwLock::default(), cache_bytes, health: Arc::default(), faults }
+        Self { database: RwLock::default(), cache_bytes, health: Arc::default(), marks: Marks::default(), faults }
     }
 
     /// Begins to read the last commit.
@@ -54,7 +57,8 @@ impl Database {
     pub(super) fn open(&self, path: &Path) -> Result<redb::Database, Error> {
         // Only the owner may read the file: it holds a private key.
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        let file = DatabaseFile { file: RwLock::new(Some(file)), health: Arc::clone(&self.health), faults: self.faults.clone() };
+        let (health, marks, faults) = (Arc::clone(&self.health), self.marks.clone(), self.faults.clone());
+        let file = DatabaseFile { file: RwLock::new(Some(file)), health, marks, faults };
         Ok(self.build(file)?)
     }
 
@@ -69,11 +73,13 @@ impl Database {
 
     /// Closes the database. Reads fail from now on.
     pub(super) fn close(&self) {
+        self.marks.cancel();
         *self.database.write() = None;
     }
 
     /// Opens the last commit on disk for reading only.
     pub(super) fn open_read_only(&self, path: PathBuf) {
+        self.marks.cancel();
         // Readers wait for this lock.
         let mut place = self.database.write();
         *place = None;
@@ -105,6 +111,7 @@ struct DatabaseFile {
     /// `None` once it is closed. Closing waits for the operations under way.
     file: RwLock<Option<File>>,
     health: Arc<Health>,
+    marks: Marks,
     faults: Faults,
 }
 
@@ -139,6 +146,7 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.marks.mark(offset, data.len());
         self.perform(Operation::Write(offset, data), |file| file.write_all_at(data, offset))
     }
 

@@ -19,7 +19,7 @@
 //! |---|---|
 //! | `folder` | the layout of the data folder, its lock and its format file; direct I/O; fault injection |
 //! | `opening` | startup, crash recovery, and the upgrade of older folders |
-//! | `database` | the database file, and the read-only degraded mode |
+//! | `database` | the database file, the read-only degraded mode, and the return of free pages to the disk |
 //! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
 //! | `journal` | the write-ahead log |
 //! | `view` | snapshot reads (MVCC) over the tables and the memtables |
@@ -71,6 +71,7 @@ pub use bucket_usage::{BucketUsage, Destination, RECORD_OVERHEAD, record_cost, v
 use bytes::Bytes;
 use database::Database;
 pub use database::health::Degraded;
+pub use database::trim::Trimmer;
 use folder::Folder;
 pub use folder::OpenError;
 use folder::faults::Faults;
@@ -297,6 +298,8 @@ struct Shared {
     owed: AtomicU64,
     /// Bytes that are about to be written to payload files.
     claimed: AtomicU64,
+    /// About how many bytes of the database small payloads have freed since the last trim, and not taken again.
+    freed: AtomicU64,
     /// Whether a background checkpoint is running.
     is_checkpointing: AtomicBool,
     /// How often the store was reopened since the start. Requests queued in one generation are not written in a later
@@ -403,6 +406,7 @@ impl Store {
     /// Closes the store to further changes. The writer commits what is queued and ends.
     pub fn close(&self) {
         self.shared.queue.close();
+        self.shared.database.marks.cancel();
     }
 
     /// The key of a blob's record, whether the record exists or not.

@@ -88,6 +88,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         journal_backlog: bytes.into(),
         owed: reserve::growth(bytes, 0).into(),
         claimed: 0.into(),
+        freed: 0.into(),
         is_checkpointing: false.into(),
         usage: Mutex::new(usage.unwrap_or_default()),
         unfinished: Mutex::new(at(dir, multipart::count_unfinished(&folder.uploads()))?),

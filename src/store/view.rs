@@ -16,7 +16,7 @@ use std::array;
 use std::cell::OnceCell;
 use std::iter::Peekable;
 use std::ops::{Bound, Deref, RangeBounds};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use gossip_cdn_protocol::Record;
@@ -41,6 +41,8 @@ struct Layers {
     frozen: Option<Frozen>,
     /// The number of the first commit that readers do not see yet.
     next: u64,
+    /// Each view holds a clone.
+    readers: Arc<()>,
 }
 
 #[derive(Clone)]
@@ -53,7 +55,7 @@ struct Frozen {
 impl Memtables {
     /// Begins with rows that the tables lack. They are from the commits before `next`.
     pub(super) fn of(rows: Memtable, next: u64) -> Self {
-        Self { layers: RwLock::new(Layers { active: Arc::new(rows), frozen: None, next }) }
+        Self { layers: RwLock::new(Layers { active: Arc::new(rows), frozen: None, next, readers: Arc::default() }) }
     }
 
     /// Begins to read.
@@ -62,12 +64,18 @@ impl Memtables {
         let layers = self.layers.read();
         let transaction = begin()?;
         let (active, frozen, before) = (Arc::clone(&layers.active), layers.frozen.clone(), layers.next);
+        let _reader = Arc::clone(&layers.readers);
         drop(layers);
         let frozen = match frozen {
             Some(Frozen { rows, until }) => (tables::journaled(&transaction)? < until).then_some(rows),
             None => None,
         };
-        Ok(View { layers: [Some(active), frozen], before, transaction, open: array::from_fn(|_| OnceCell::new()) })
+        Ok(View { layers: [Some(active), frozen], before, transaction, open: array::from_fn(|_| OnceCell::new()), _reader })
+    }
+
+    /// Stands for the views that were begun since the last call. It has a strong count until the last one is dropped.
+    pub(super) fn present_readers(&self) -> Weak<()> {
+        Arc::downgrade(&self.write(|layers| std::mem::take(&mut layers.readers)))
     }
 
     /// Begins a commit with that number. Readers do not see it before it is [shown](Self::show).
@@ -117,6 +125,7 @@ pub(super) struct View {
     transaction: ReadTransaction,
     /// The tables opened so far, by their numbers.
     open: [OnceCell<Box<dyn Any>>; tables::COUNT],
+    _reader: Arc<()>,
 }
 
 /// A key or a value, from the tables or from memory.

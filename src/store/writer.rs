@@ -49,6 +49,9 @@ impl Writer {
                 let weight = first.weight();
                 answer(first, Err(error));
                 self.shared.queue.tell(weight);
+            } else if let Request::Checkpoint(_) = first {
+                let done = unless_damaged(|| self.committer.checkpoint_all()).inspect_err(|error| self.committer.fail(error));
+                answer(first, done.map_err(store_error));
             } else {
                 let batch = self.gather(first);
                 self.write(batch);
@@ -63,7 +66,7 @@ impl Writer {
         let (mut weight, mut batch) = (0, Vec::new());
         let mut next = Some(first);
         while let Some(request) = next {
-            if matches!(request, Request::Reopen(_)) {
+            if matches!(request, Request::Reopen(_) | Request::Checkpoint(_)) {
                 self.held = Some(request);
                 break;
             }

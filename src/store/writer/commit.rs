@@ -17,8 +17,8 @@
 //! 7. As an exception to 4, an overwritten payload may stay as cache for a short time ([`crate::payloads::covered`]).
 //!
 //! Garbage collection is how a node reclaims disk space. A large payload is a file, which is unlinked after the commit.
-//! A small payload is a row in the database, whose pages are reused for later writes. There is no compaction: the node
-//! never compacts the database file, and never removes the tombstones of deleted blobs.
+//! A small payload is a row in the database, whose pages are reused for later writes or given back to the file system
+//! ([`crate::database::trim`]). The node never removes the tombstones of deleted blobs.
 
 mod eviction;
 mod keeping;
@@ -88,6 +88,8 @@ pub(crate) struct Outcome {
     pub(crate) replaced: u64,
     /// Bytes of the small payloads that were written.
     pub(crate) inline_added: u64,
+    /// Bytes of those that were removed.
+    pub(crate) inline_removed: u64,
 }
 
 impl<'pins> Batch<'pins> {
@@ -404,6 +406,7 @@ impl<'pins> Batch<'pins> {
     fn remove_payload(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         self.rows.remove(tables::PAYLOADS, &hash.0);
         self.rows.remove(tables::INLINE, &hash.0);
+        self.outcome.inline_removed += if size <= INLINE_MAX as u64 { size } else { 0 };
         self.rows.remove(tables::UNOWNED, &hash.0);
         self.outcome.usage.payloads = self.outcome.usage.payloads.saturating_sub(1);
         self.outcome.usage.payload_bytes = self.outcome.usage.payload_bytes.saturating_sub(size);

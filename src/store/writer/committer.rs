@@ -166,7 +166,7 @@ impl Committer {
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
                 Request::Scrub(state, _) => changes.note(tables::SCRUB, state),
-                Request::Payload(..) | Request::Reopen(_) | Request::Evict(_) | Request::Wake => (),
+                Request::Payload(..) | Request::Reopen(_) | Request::Checkpoint(_) | Request::Evict(_) | Request::Wake => (),
             }
         }
         changes.evict(self.shared.excess(), &self.shared)?;
@@ -187,6 +187,8 @@ impl Committer {
             self.shared.commits.fetch_add(1, Ordering::Relaxed);
             self.shared.journal_backlog.fetch_add(rows.len() as u64, Ordering::Relaxed);
             self.shared.owed.fetch_add(reserve::growth(rows.len() as u64, outcome.inline_added), Ordering::Relaxed);
+            let freed = |before: u64| Some((before + outcome.inline_removed).saturating_sub(outcome.inline_added));
+            self.shared.freed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, freed).ok();
             self.shared.recent.show(self.journal.sequence());
         }
         self.checkpoint_if_due()
@@ -231,7 +233,7 @@ impl Committer {
     }
 
     /// Puts all rows in memory into the tables, including those that did not fit into the journal.
-    fn checkpoint_all(&mut self) -> Result<(), Error> {
+    pub(crate) fn checkpoint_all(&mut self) -> Result<(), Error> {
         self.await_checkpoint()?;
         let until = self.journal.sequence();
         checkpoint::put(&self.shared, &self.shared.recent.freeze(until), until)?;

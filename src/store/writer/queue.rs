@@ -47,6 +47,8 @@ pub(crate) enum Request {
     RemoteTier(RemoteChange, Reply),
     /// Opens the store again.
     Reopen(Reply),
+    /// Moves the whole journal into the tables, in a durable commit of the database.
+    Checkpoint(Reply),
     /// Waits for a commit, which removes the cache that is in the way.
     Evict(Reply),
     /// Makes the writer look at released pins, noted damage, and rows that are due for the tables.
@@ -66,7 +68,13 @@ impl Request {
         match self {
             Self::Persist(_, rows, _) => rows,
             Self::Payload(row, _) => std::slice::from_ref(row),
-            Self::Key(..) | Self::Scrub(..) | Self::RemoteTier(..) | Self::Reopen(_) | Self::Evict(_) | Self::Wake => &[],
+            Self::Key(..)
+            | Self::Scrub(..)
+            | Self::RemoteTier(..)
+            | Self::Reopen(_)
+            | Self::Checkpoint(_)
+            | Self::Evict(_)
+            | Self::Wake => &[],
         }
     }
 
@@ -77,6 +85,7 @@ impl Request {
             | Self::Scrub(_, reply)
             | Self::RemoteTier(_, reply)
             | Self::Reopen(reply)
+            | Self::Checkpoint(reply)
             | Self::Evict(reply) => Some(reply),
             Self::Payload(_, reply) => reply,
             Self::Wake => None,

@@ -19,7 +19,7 @@ pub(crate) fn on_small_disk(folder: &tempfile::TempDir, size: &str, flags: &[&st
 fn fill(node: &Node, size: usize) -> Vec<(String, Vec<u8>)> {
     let mut stored = Vec::new();
     for seed in 1.. {
-        let bytes = noise(size, seed);
+        let bytes = noise(size, 2 * seed);
         let answer = node.put("/filling.bin", &bytes);
         if answer.status != 201 {
             answer.problem(507);
@@ -57,6 +57,21 @@ fn a_disk_that_copies_have_filled_still_takes_every_record() {
     check(&small, &[(later, noise(MIB, 99))]);
     assert_eq!(small.post_with("/messages", &[("content-type", "text/plain")], b"a").status / 100, 2);
     assert!(small.status()["payload_bytes"].as_u64().unwrap() > 8 * MIB as u64, "it did take copies");
+}
+
+#[test]
+fn deleting_small_blobs_makes_room_for_a_large_one_while_the_node_runs() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = on_small_disk(&folder, "44m", &["--no-bootstrap"]);
+    let mut stored = fill(&node, 60_000);
+    let large = noise(8 * MIB, 1);
+    for (path, _) in stored.split_off(20) {
+        assert_eq!(node.delete(&path).status, 204);
+    }
+    eventually("the room is back", || node.status()["disk"]["free"].as_u64().unwrap() > 23 * MIB as u64);
+    stored.push((node.upload("large.bin", &large), large));
+    check(&node, &stored);
+    assert_eq!(metric(&node, "gossip_cdn_store_faults_total"), 0);
 }
 
 #[test]
