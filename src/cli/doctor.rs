@@ -239,8 +239,9 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
         ),
         (Some(missing), _) => Finding::fault(
             "payloads",
-            format!("{missing} stored files are damaged, and no other node has sent a good copy yet"),
-            "start a node that has a good copy, or upload the same files again; the node keeps trying to repair them",
+            format!("{missing} stored files are damaged or gone from this node's disk, and have not been replaced yet"),
+            "start a node that has a good copy, upload the same files again, or copy them back into the folder `payloads` and \
+             restart the node; it keeps trying to repair them",
         ),
         (None, _) => Finding::unknown("payloads", "the node does not report whether payloads are damaged"),
     }

@@ -267,6 +267,8 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     spawn_on(&arbiters[0].handle(), move || scrubber.run());
     let trimmer = Trimmer::new(store.clone());
     spawn_on(&arbiters[0].handle(), move || trimmer.run());
+    let watched = store.clone();
+    spawn_on(&arbiters[0].handle(), move || watched.watch_payload_files());
     let core = node::Config {
         bootstraps: config.bootstraps_in_use(credentials.is_some()).to_vec(),
         cluster: config.cluster.clone(),

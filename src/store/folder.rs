@@ -22,7 +22,7 @@
 mod direct;
 pub(super) mod faults;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
@@ -210,7 +210,34 @@ impl Folder {
     }
 
     fn payload_dir(&self, hash: ContentHash) -> PathBuf {
-        self.dir.join("payloads").join(format!("{:02x}", hash.0[0]))
+        self.shelf_dir(hash.0[0])
+    }
+
+    fn shelf_dir(&self, byte: u8) -> PathBuf {
+        self.payloads().join(format!("{byte:02x}"))
+    }
+
+    /// The folder of large payloads.
+    pub(super) fn payloads(&self) -> PathBuf {
+        self.dir.join("payloads")
+    }
+
+    /// Lists the subfolder of the payloads whose hashes begin with `byte`. One that is gone is empty.
+    pub(super) fn shelf(&self, byte: u8) -> io::Result<Shelf> {
+        let mut shelf = Shelf::default();
+        let entries = match fs::read_dir(self.shelf_dir(byte)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(shelf),
+            entries => entries?,
+        };
+        for entry in entries {
+            let name = entry?.file_name();
+            let name = name.to_str().unwrap_or_default();
+            match name.strip_suffix(".obao") {
+                Some(stem) => shelf.trees.extend(stem.parse::<ContentHash>()),
+                None => shelf.files.extend(name.parse::<ContentHash>()),
+            }
+        }
+        Ok(shelf)
     }
 
     /// The folder of multipart uploads.
@@ -317,6 +344,16 @@ impl Folder {
         sync_dir(&self.payload_dir(hash))
     }
 
+    /// Makes a file durable that already has its final name, and gives it its tree if it has one.
+    pub(super) fn adopt(&self, hash: ContentHash, data: &File, outboard: Option<&TempFile>) -> io::Result<()> {
+        data.sync_data()?;
+        if let Some(outboard) = outboard {
+            outboard.file.sync_data()?;
+            outboard.place(&self.outboard(hash))?;
+        }
+        sync_dir(&self.payload_dir(hash))
+    }
+
     /// Removes a large payload. Open readers can read on.
     pub(super) fn remove(&self, hash: ContentHash) -> io::Result<()> {
         remove(&self.payload(hash))?;
@@ -330,14 +367,12 @@ impl Folder {
 
     /// Removes the payload files for which `known` returns false.
     pub(super) fn sweep<E: From<io::Error>>(&self, known: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
-        for shelf in fs::read_dir(self.dir.join("payloads"))? {
-            for entry in fs::read_dir(shelf?.path())? {
-                let path = entry?.path();
-                let name = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-                let Ok(hash) = name.parse::<ContentHash>() else { continue };
-                if !known(hash)? {
-                    tracing::debug!(path = %path.display(), "removing a payload file that is not in the database");
-                    remove(&path)?;
+        for byte in 0..=u8::MAX {
+            let Shelf { files, trees } = self.shelf(byte)?;
+            for hash in files.union(&trees) {
+                if !known(*hash)? {
+                    tracing::debug!(%hash, "removing a payload file that is not in the database");
+                    self.remove(*hash)?;
                 }
             }
         }
@@ -346,7 +381,7 @@ impl Folder {
 
     /// Whether there is any payload file.
     pub(super) fn has_payloads(&self) -> io::Result<bool> {
-        for shelf in fs::read_dir(self.dir.join("payloads"))? {
+        for shelf in fs::read_dir(self.payloads())? {
             if fs::read_dir(shelf?.path())?.next().is_some() {
                 return Ok(true);
             }
@@ -365,12 +400,12 @@ impl Folder {
     }
 
     /// Creates all 256 folders at once, so that no upload has to make one durable.
-    fn make_payload_dirs(&self) -> io::Result<()> {
-        let payloads = self.dir.join("payloads");
+    pub(super) fn make_payload_dirs(&self) -> io::Result<()> {
+        let payloads = self.payloads();
         make_dir(&payloads)?;
         let mut made = false;
         for byte in 0..=u8::MAX {
-            let path = payloads.join(format!("{byte:02x}"));
+            let path = self.shelf_dir(byte);
             if !path.is_dir() {
                 fs::create_dir(&path)?;
                 made = true;
@@ -438,6 +473,13 @@ fn remove(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
+}
+
+/// What one subfolder of `payloads/` contains.
+#[derive(Default)]
+pub(super) struct Shelf {
+    pub(super) files: BTreeSet<ContentHash>,
+    pub(super) trees: BTreeSet<ContentHash>,
 }
 
 /// An unfinished payload in `partial/`.

@@ -26,7 +26,7 @@
 //! | `writer` | the write queue, group commit, checkpoints, garbage collection, cache eviction |
 //! | `upload`, `multipart` | payloads from clients, whole or in parts |
 //! | `incoming` | resumable transfers of large payloads from peers |
-//! | `payloads` | verified reads, Merkle trees, pins, and the memory cache |
+//! | `payloads` | verified reads, Merkle trees, pins, the memory cache, and files that are gone |
 //! | `scrub` | the periodic check for bit rot |
 //! | `space`, `reserve` | the storage limit, and what happens when the disk is full |
 //! | `remote` | the remote tier: offloading payload files to an object store |

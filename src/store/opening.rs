@@ -4,7 +4,8 @@
 //!    old. The number is durable before other nodes can see it.
 //! 2. The journal (the write-ahead log) is replayed into memory before anything is read.
 //! 3. Leftovers of a crash are deleted: temporary files, payloads that no record or pin refers to, and payload files
-//!    that are not in the database. Partly transferred payloads are kept if the node still needs them.
+//!    that are not in the database. Files of missing payloads are kept, whole or partly transferred. Payloads whose
+//!    files are gone become missing ([`super::payloads::presence`]).
 //! 4. Corrupt records are removed ([`super::tables::rows`]), and the same commit marks the records as incomplete in the
 //!    history. If the database is corrupt elsewhere or lacks a table, the store may refuse to open. If it does open, it
 //!    returns only data that was really written.
@@ -13,6 +14,7 @@
 
 mod upgrade;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -35,16 +37,17 @@ use super::folder::faults::Faults;
 use super::folder::{Folder, at};
 use super::incoming::arrivals::Arrivals;
 use super::journal::{CAPACITY, Journal};
-use super::payloads::damage::Damages;
+use super::payloads::damage::{Damages, Evidence};
 use super::payloads::hot::Hot;
 use super::payloads::pins::Pins;
+use super::payloads::presence;
 use super::payloads::verified::Verified;
 use super::space::SpaceState;
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
 use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
-use super::writer::committer::Committer;
+use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
 use super::{Identity, NewKey, OpenError, Options, Shared, Usage, bucket_usage, history, multipart, reserve, unless_damaged};
 
@@ -111,7 +114,8 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         // The uploads of these payloads ended with the previous process.
         let unowned = unowned(&shared.view()?)?;
         committer.begin_generation(identity, unowned.into_iter().collect(), invited)?;
-        sweep(&shared)
+        sweep(&shared)?;
+        give_up_gone_files(&shared, &mut committer)
     };
     unless_damaged(begin).map_err(refused)?;
     Ok((shared, requests, committer))
@@ -153,7 +157,7 @@ pub(super) fn keep_pinned(shared: &Shared) -> Result<(), Error> {
 fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
     shared.folder.sweep(|hash| {
-        let is_needed = view.has(tables::PAYLOADS, &hash.0)? || !shared.pins.condemn_files(hash);
+        let is_needed = needs_file(&view, hash)? || !shared.pins.condemn_files(hash);
         Ok::<_, Error>(is_needed)
     })?;
     shared.pins.spare_all();
@@ -196,6 +200,10 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     let is_there = path.exists();
     if known.is_some() && !is_there {
         return Err(Error::Corrupted("the journal is missing (the write-ahead log, in the file `journal`)".to_owned()));
+    }
+    // The journal has its full size before the database learns its key. Its lost end may have held acknowledged writes.
+    if known.is_some() && path.metadata()?.len() < CAPACITY as u64 {
+        return Err(Error::Corrupted("the journal is truncated (the write-ahead log, in the file `journal`)".to_owned()));
     }
     let key = known.unwrap_or_else(|| blake3::derive_key("gossip-cdn 2026 journal of the message history", &options.fresh_key));
     let sequence = if known.is_some() { tables::journaled(&db.begin_read()?)? } else { 0 };
@@ -318,6 +326,24 @@ fn unowned(rows: &View) -> Result<Vec<ContentHash>, Error> {
     rows.range(tables::UNOWNED, ..)?.map(|row| Ok(ContentHash(*row?.0.value()))).collect()
 }
 
+/// Whether the payload is here, or missing: then its file may be the only copy that is left.
+fn needs_file(view: &View, hash: ContentHash) -> Result<bool, Error> {
+    Ok(view.has(tables::PAYLOADS, &hash.0)? || view.has(tables::MISSING, &hash.0)?)
+}
+
+/// Makes the payloads missing whose files are gone.
+fn give_up_gone_files(shared: &Shared, committer: &mut Committer) -> Result<(), Error> {
+    for byte in 0..=u8::MAX {
+        for hashes in presence::compare(shared, byte)?.gone.chunks(presence::AT_ONCE) {
+            let noted = hashes.iter().map(|hash| (*hash, Evidence::NoFile)).collect();
+            // After an error the store is degraded, and the running node checks the files when it has recovered.
+            let Some(outcome) = committer.write(Vec::new(), BTreeSet::new(), &noted) else { return Ok(()) };
+            unlink(shared, &outcome);
+        }
+    }
+    Ok(())
+}
+
 /// Removes files that nothing needs, and finds those of payloads that are on their way.
 fn sweep(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
@@ -326,7 +352,7 @@ fn sweep(shared: &Shared) -> Result<(), Error> {
         if has_remote && view.has(tables::OFFLOADED, &hash.0)? && !view.has(tables::SPARE, &hash.0)? {
             shared.folder.shed(hash)?;
         }
-        view.has(tables::PAYLOADS, &hash.0)
+        needs_file(&view, hash)
     })?;
     shared
         .arrivals
@@ -410,6 +436,19 @@ mod tests {
         let refused = refused(dir.path(), options());
         assert!(refused.to_string().contains("journal"), "{refused}");
         assert!(!dir.path().join("journal").exists());
+    }
+
+    #[test]
+    fn a_truncated_journal_is_refused_and_stays_as_it_is() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(Store::open(dir.path(), options()).unwrap());
+        let journal = File::options().write(true).open(dir.path().join("journal")).unwrap();
+        for length in [CAPACITY as u64 - 1, 4096, 0] {
+            journal.set_len(length).unwrap();
+            let message = refused(dir.path(), options()).to_string();
+            assert!(message.contains("journal is truncated") && message.contains("--restored"), "{message}");
+            assert_eq!(journal.metadata().unwrap().len(), length);
+        }
     }
 
     #[test]

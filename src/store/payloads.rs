@@ -13,6 +13,7 @@ pub(super) mod damage;
 pub(super) mod hot;
 pub(super) mod medium;
 pub(super) mod pins;
+pub(super) mod presence;
 pub(super) mod tree;
 pub(super) mod verified;
 
@@ -229,6 +230,7 @@ pub(super) fn open(shared: &Arc<Shared>, mut snapshot: Option<View>, hash: Conte
         };
         return opened.map_err(|error| StoreError(format!("cannot open the file of payload {hash}: {error}")));
     }
+    shared.damages.note_missed_file();
     shared.note_damage(hash, Evidence::NoFile);
     Ok(None)
 }

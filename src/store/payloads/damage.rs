@@ -4,7 +4,7 @@
 //! 2. Before the store's writer removes the copy, it checks that the reported copy is still the stored copy
 //!    ([`Evidence`]). A good copy may have replaced the corrupt copy in the meantime.
 //!
-//! The number of reports is bounded by the number of running reads.
+//! The number of reports is bounded by the number of running reads, plus one batch of [`super::presence`].
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -71,6 +71,8 @@ pub(crate) struct Damages {
     noted: Mutex<Noted>,
     /// Whether anything is noted. While nothing is, readers do not take the lock.
     any: AtomicBool,
+    /// Whether a reader has missed a file since the last check of all files.
+    missed_file: AtomicBool,
     counts: Mutex<DamageCounts>,
 }
 
@@ -98,6 +100,16 @@ impl Damages {
         let mut noted = self.noted.lock();
         noted.retain(|hash, _| !looked_at.contains_key(hash));
         self.any.store(!noted.is_empty(), Ordering::Release);
+    }
+
+    /// Notes that a reader did not find a file, so that others may be gone too.
+    pub(crate) fn note_missed_file(&self) {
+        self.missed_file.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a reader has missed a file since the last call.
+    pub(crate) fn take_missed_file(&self) -> bool {
+        self.missed_file.swap(false, Ordering::Relaxed)
     }
 
     /// Changes or reads the counts.

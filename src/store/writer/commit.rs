@@ -66,6 +66,8 @@ pub(crate) struct Damaged {
     pub(crate) missed: Option<u64>,
     /// Whether its files may be touched. If not, a good copy may be taking their names.
     pub(crate) free: bool,
+    /// Whether its file is gone.
+    pub(crate) is_gone: bool,
 }
 
 /// What remains to be done when the commit is on disk.
@@ -367,7 +369,7 @@ impl<'pins> Batch<'pins> {
         }
         let free = matches!(evidence, Evidence::File(_)) && self.pins.condemn_files(hash);
         let missed = self.lose(hash, size)?;
-        self.outcome.damaged.push(Damaged { hash, missed, free });
+        self.outcome.damaged.push(Damaged { hash, missed, free, is_gone: matches!(evidence, Evidence::NoFile) });
         Ok(())
     }
 

@@ -259,7 +259,14 @@ impl Committer {
 /// Keeps the good parts of damaged payloads that are missing now, for their transfers.
 fn set_aside(shared: &Shared, outcome: &Outcome) {
     let Shared { folder, arrivals, pins, .. } = shared;
-    for Damaged { hash, missed, free } in &outcome.damaged {
+    let (gone, corrupt): (Vec<&Damaged>, Vec<_>) = outcome.damaged.iter().partition(|damaged| damaged.is_gone);
+    if !gone.is_empty() {
+        tracing::error!(
+            files = gone.len(),
+            "payload files are gone from the data folder; they will be fetched again if another node has a copy"
+        );
+    }
+    for Damaged { hash, missed, free, .. } in corrupt {
         tracing::error!(%hash, "found a corrupt payload; it will be fetched again if another node has a copy");
         if !free {
             continue;

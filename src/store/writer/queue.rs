@@ -49,7 +49,7 @@ pub(crate) enum Request {
     Reopen(Reply),
     /// Moves the whole journal into the tables, in a durable commit of the database.
     Checkpoint(Reply),
-    /// Waits for a commit, which removes the cache that is in the way.
+    /// Waits for a commit, which removes damaged copies and the cache that is in the way.
     Evict(Reply),
     /// Makes the writer look at released pins, noted damage, and rows that are due for the tables.
     Wake,
@@ -205,6 +205,10 @@ impl Queue {
     /// Closes the queue to new requests. The writer ends when it has committed those it has.
     pub(crate) fn close(&self) {
         self.sender.lock().take();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.sender.lock().is_none()
     }
 
     fn sender(&self) -> Option<mpsc::Sender<Request>> {

@@ -102,6 +102,41 @@ fn a_damaged_payload_that_nobody_else_has_is_missing_until_somebody_brings_it() 
     assert_eq!(node.get(&path).body, bytes);
 }
 
+#[test]
+fn payload_files_that_vanish_are_fetched_again_without_a_reader() {
+    let mut network = Network::of(2);
+    let bytes = noise(LARGE, 6);
+    network.nodes[0].upload("large.bin", &bytes);
+    eventually("both hold it", || all_hold(&network.nodes, 1));
+    let node = &mut network.nodes[1];
+    std::fs::rename(node.data.join("payloads"), node.data.join("away")).unwrap();
+    eventually("the running node has replaced it", || damage(node, "replaced") == 1);
+    assert!(node.server.terminate().success());
+    std::fs::remove_dir_all(node.data.join("payloads")).unwrap();
+    node.restart();
+    assert_eq!(damage(node, "found"), 1, "it knows from its start");
+    eventually("the restarted node has replaced it", || damage(node, "replaced") == 1);
+    assert!(std::fs::read(payload_file(node)).unwrap() == bytes);
+}
+
+#[test]
+fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
+    let mut node = Node::alone();
+    let (bytes, folder, away) = (noise(LARGE, 7), node.data.join("payloads"), node.data.join("away"));
+    let paths = [node.upload("large.bin", &bytes), node.upload("small.txt", b"small")];
+    assert!(node.server.terminate().success());
+    std::fs::rename(&folder, &away).unwrap();
+    node.restart();
+    assert_eq!((damage(&node, "missing"), node.status()["payloads"].as_u64()), (1, Some(1)));
+    assert_eq!(node.get(&paths[1]).text(), "small");
+    node.server.kill();
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::rename(&away, &folder).unwrap();
+    node.restart();
+    eventually("it has found the file", || damage(&node, "missing") == 0);
+    assert!(node.get(&paths[0]).body == bytes);
+}
+
 /// Runs the command line's `scrub` at a node. Returns its exit code and its output.
 fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
     let output = node_command().args(["scrub", "--json", "--node", &node.server.url]).output().unwrap();
