@@ -123,6 +123,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     let known = client.json::<Value>("/members").await;
     let mut findings = vec![version(status), disk(status), damage(status), copies(&placement)];
     findings.extend(status.ok().and_then(damaged_records));
+    findings.extend(status.ok().and_then(rebuilt_indexes));
     findings.extend(object_store(&placement["object_store"]));
     findings.extend([members(status, known.as_ref()), consensus::history(status, known.as_ref())]);
     findings.extend(bootstraps(status));
@@ -245,6 +246,12 @@ fn damage(status: Result<&Value, &CommandError>) -> Finding {
         ),
         (None, _) => Finding::unknown("payloads", "the node does not report whether payloads are damaged"),
     }
+}
+
+fn rebuilt_indexes(status: &Value) -> Option<Finding> {
+    status["damage"]["indexes"].as_u64().filter(|count| *count > 0)?;
+    let detail = "the indexes were damaged and have been rebuilt; until then, listings at this node may have been wrong";
+    Some(Finding::warning("indexes", detail.to_owned(), "check the disk that holds the node's data folder: it may be failing"))
 }
 
 /// Reports the records that the node removed at its start, because they were damaged.

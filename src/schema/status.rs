@@ -189,6 +189,8 @@ pub struct Damage {
     pub replaced: u64,
     /// The number of damaged blob records found at startup. They are restored from other nodes.
     pub records: u64,
+    /// How often the indexes did not match the blob records, and were rebuilt, since the node started.
+    pub indexes: u64,
 }
 
 /// The number of protocol violations of one kind by one peer.

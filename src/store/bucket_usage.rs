@@ -130,6 +130,11 @@ impl UsageChanges {
         }
     }
 
+    /// The change of each row.
+    pub(crate) fn counters(&self) -> impl Iterator<Item = (&[u8], Counters)> {
+        self.0.iter().map(|(key, counters)| (key.as_slice(), *counters))
+    }
+
     /// Adds the changes to the stored counters.
     pub(crate) fn apply(self, rows: &mut Changes) -> Result<(), Error> {
         for (key, change) in self.0.into_iter().filter(|(_, change)| *change != (0, 0)) {

@@ -7,8 +7,8 @@
 //!    that are not in the database. Files of missing payloads are kept, whole or partly transferred. Payloads whose
 //!    files are gone become missing ([`super::payloads::presence`]).
 //! 4. Corrupt records are removed ([`super::tables::rows`]), and the same commit marks the records as incomplete in the
-//!    history. If the database is corrupt elsewhere or lacks a table, the store may refuse to open. If it does open, it
-//!    returns only data that was really written.
+//!    history. Indexes that differ from the records are rebuilt. If the database is corrupt elsewhere or lacks a table,
+//!    the store may refuse to open. If it does open, it returns only data that was really written.
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were queued before the
 //!    error are never written. The payloads of running uploads are not deleted.
 
@@ -37,7 +37,7 @@ use super::folder::faults::Faults;
 use super::folder::{Folder, at};
 use super::incoming::arrivals::Arrivals;
 use super::journal::{CAPACITY, Journal};
-use super::payloads::damage::{Damages, Evidence};
+use super::payloads::damage::{DamageCounts, Damages, Evidence};
 use super::payloads::hot::Hot;
 use super::payloads::pins::Pins;
 use super::payloads::presence;
@@ -64,7 +64,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
     // redb panics on some kinds of damage.
     let db = unless_damaged(|| Ok(open_database(&folder, &database))).map_err(refused)??;
     let hasher = ItemHasher::new(&options.cluster);
-    let FolderContent { journal, bytes, recent, damaged, summary } =
+    let FolderContent { journal, bytes, recent, damage, summary } =
         unless_damaged(|| find(&folder, &db, &options, &hasher)).map_err(refused)?;
     database.put(db);
     if !folder.database().exists() {
@@ -78,7 +78,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
     let layout: Option<Layout> = unless_damaged(|| view()?.meta(tables::LAYOUT)).map_err(refused)?;
     let offered = layout.and_then(|layout| Some(layout.offers.get(&identity.id)?.space)).unwrap_or(0);
     let damages = Damages::default();
-    damages.count(|counts| counts.records += damaged as u64);
+    damages.count(|counts| *counts = damage);
     let (queue, requests) = Queue::new();
     let shared = Arc::new(Shared {
         queue,
@@ -129,12 +129,12 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
         database::drop_page_cache(&File::open(path)?);
     }
     let db = unless_damaged(|| database.open(&folder.database()))?;
-    let FolderContent { journal, bytes, recent, damaged, summary } = unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher))?;
+    let FolderContent { journal, bytes, recent, damage, summary } = unless_damaged(|| find(folder, &db, &shared.options, &shared.hasher))?;
     shared.recent.restart(recent);
     shared.journal_backlog.store(bytes, Ordering::Relaxed);
     shared.owed.store(reserve::growth(bytes, 0), Ordering::Relaxed);
     database.put(db);
-    shared.damages.count(|counts| counts.records += damaged as u64);
+    shared.damages.count(|counts| (counts.records, counts.indexes) = (counts.records + damage.records, counts.indexes + damage.indexes));
     *shared.counted.lock() = Some(summary);
     *shared.usage.lock() = shared.view()?.meta(tables::USAGE)?.unwrap_or_default();
     Ok(journal)
@@ -187,8 +187,8 @@ struct FolderContent {
     /// Length of these rows in the journal, in bytes.
     bytes: u64,
     recent: Memtables,
-    /// How many rows of records were damaged.
-    damaged: usize,
+    /// The damage in records and indexes.
+    damage: DamageCounts,
     /// The summary of all records that are not damaged.
     summary: Summary,
 }
@@ -227,12 +227,20 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
     }
     tables::require_all(&db.begin_read()?)?;
     let recent = Memtables::of(rows, journal.sequence());
-    let Checked { damaged, summary } = rows::check(|| recent.view(|| Ok(db.begin_read()?)), hasher)?;
-    let mut found = FolderContent { journal, bytes, recent, damaged: damaged.len(), summary };
-    if !damaged.is_empty() {
+    let view = || recent.view(|| Ok(db.begin_read()?));
+    let checked = rows::check(view, hasher)?;
+    let mut is_right = checked.damaged.is_empty();
+    if is_right {
+        bucket_usage::count_if_missing(db, &view()?)?;
+        is_right = checked.matches_indexes(&view()?)?;
+    }
+    let Checked { damaged, summary, .. } = checked;
+    let counts =
+        DamageCounts { records: damaged.len() as u64, indexes: u64::from(!is_right && damaged.is_empty()), ..DamageCounts::default() };
+    let mut found = FolderContent { journal, bytes, recent, damage: counts, summary };
+    if !is_right {
         found.repair(db, &damaged)?;
     }
-    bucket_usage::count_if_missing(db, &found.recent.view(|| Ok(db.begin_read()?))?)?;
     Ok(found)
 }
 
@@ -246,10 +254,15 @@ impl FolderContent {
         let usage = tables::to_json(&[], &rows::remake(db)?)?;
         change(db, Durability::Immediate, |transaction| {
             transaction.open_table(tables::META.definition)?.insert(tables::USAGE, usage.as_slice())?;
-            history::mark_incomplete(transaction)?;
+            if !damaged.is_empty() {
+                history::mark_incomplete(transaction)?;
+            }
             tables::note_journaled(transaction, self.journal.sequence())
         })?;
-        tracing::error!(found = damaged.len(), "removed corrupt records (blob metadata); they will be fetched again from other nodes");
+        match damaged.len() {
+            0 => tracing::error!("the indexes did not match the records and were rebuilt; check the disk that holds the data folder"),
+            found => tracing::error!(found, "removed corrupt records (blob metadata); they will be fetched again from other nodes"),
+        }
         self.journal.restart();
         (self.bytes, self.recent) = (0, Memtables::of(Memtable::default(), self.journal.sequence()));
         Ok(())

@@ -66,7 +66,7 @@ impl gossip_cdn_protocol::Store for Store {
         // The opening counted all records already: do not read them twice.
         let counted = self.shared.counted.lock().take();
         let look = || {
-            let Checked { damaged, summary } = rows::check(|| self.shared.view(), &self.shared.hasher)?;
+            let Checked { damaged, summary, .. } = rows::check(|| self.shared.view(), &self.shared.hasher)?;
             // The error makes the runtime reopen the store, which removes these rows and notes their loss.
             if damaged.is_empty() { Ok(summary) } else { Err(Error::Corrupted("a stored record is corrupt".to_owned())) }
         };

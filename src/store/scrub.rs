@@ -7,6 +7,7 @@
 //! 3. A pass also resumes when the store is reopened after a disk error.
 //! 4. A corrupt payload counts as missing and is fetched again from another node, just as when a reader finds it
 //!    ([`crate::payloads`]).
+//! 5. A pass ends with a check of the records and their indexes. Indexes that are wrong are rebuilt at once.
 
 pub(crate) mod inspection;
 
@@ -22,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{ReadError, Store};
+use crate::{Degraded, ReadError, Store};
 
 /// What a payload costs besides its bytes, in bytes, so that many small ones are paced, too. About a page of the disk.
 const EACH: u64 = 4096;
@@ -160,9 +161,14 @@ impl Scrubber {
             }
         }
         let store = self.store.clone();
-        let rows = spawn_blocking(move || store.damaged_rows()).await.map_err(broken)??;
-        self.end(rows);
-        self.keep().await
+        let rows = spawn_blocking(move || store.check_rows()).await.map_err(broken)??;
+        self.end(rows.damaged);
+        self.keep().await?;
+        if !rows.are_indexes_right {
+            // The runtime reopens a degraded store, and that rebuilds them.
+            self.store.shared.database.health.degrade(Degraded { why: "the indexes do not match the records".to_owned(), no_room: false });
+        }
+        Ok(())
     }
 
     async fn look(&mut self, mut steps: Steps) -> Result<(), StoreError> {

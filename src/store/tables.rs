@@ -4,6 +4,7 @@
 //! 2. A table's name includes the version of its layout. A new layout gets a new table, so old rows are never misread.
 //! 3. Keys sort by their bytes. Numbers in keys are big-endian, so they sort numerically.
 
+pub(super) mod digest;
 pub(super) mod encoding;
 pub(super) mod indexes;
 pub(super) mod rows;

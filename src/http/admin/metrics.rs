@@ -202,7 +202,7 @@ fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
 
 /// The counters of the core and the store.
 fn counters(registry: &mut Registry, service: &Service, status: &Status) {
-    let DamageCounts { payloads, replaced, records } = service.store.damage();
+    let DamageCounts { payloads, replaced, records, .. } = service.store.damage();
     let (faults, reopenings) = service.store.error_counts();
     let of_store = [
         ("commits", "Commits to disk, each with an fsync", service.store.commits()),

@@ -78,7 +78,8 @@ fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryResponse, Store
 
 fn damage(store: &Store) -> Damage {
     let counts = store.damage();
-    Damage { missing: store.usage().damaged, found: counts.payloads, replaced: counts.replaced, records: counts.records }
+    let missing = store.usage().damaged;
+    Damage { missing, found: counts.payloads, replaced: counts.replaced, records: counts.records, indexes: counts.indexes }
 }
 
 /// The counts of the core, by node id, and those of the peer routes, by address.

@@ -60,6 +60,8 @@ pub struct DamageCounts {
     pub replaced: u64,
     /// Records whose row was found damaged when the folder was opened. Other nodes send them again.
     pub records: u64,
+    /// How often the indexes did not match the records, and were rebuilt.
+    pub indexes: u64,
 }
 
 /// The damage that the writer has not checked yet.

@@ -44,6 +44,14 @@ pub struct ScrubState {
     pub records_bad: u64,
 }
 
+/// The result of a check of the records and their indexes.
+pub(crate) struct RowCheck {
+    /// How many records are damaged.
+    pub(crate) damaged: usize,
+    /// False if all records are intact, and the indexes differ from them.
+    pub(crate) are_indexes_right: bool,
+}
+
 /// What came of beginning to check a payload.
 pub enum Inspection {
     /// The payload is not here any more.
@@ -134,9 +142,14 @@ impl Store {
         }
     }
 
-    /// How many rows of records are damaged. Blocks while it checks all of them.
-    pub fn damaged_rows(&self) -> Result<usize, StoreError> {
-        reading(|| rows::check(|| self.shared.view(), &self.shared.hasher)).map(|checked| checked.damaged.len())
+    /// Checks all records, and the indexes against them. Blocks.
+    pub(crate) fn check_rows(&self) -> Result<RowCheck, StoreError> {
+        reading(|| {
+            let view = self.shared.view()?;
+            let checked = rows::check_share(&view, &self.shared.hasher, 0..=u8::MAX)?;
+            let damaged = checked.damaged.len();
+            Ok(RowCheck { damaged, are_indexes_right: damaged > 0 || checked.matches_indexes(&view)? })
+        })
     }
 
     /// The progress of a scrub that was stored last.

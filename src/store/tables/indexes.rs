@@ -8,13 +8,14 @@
 //!    name that starts at a later word, prefixed with [`WORDS`]. For example, `My Café.jpg` is indexed as
 //!    `my cafe.jpg`, and also under the suffixes `cafe.jpg` and `jpg`.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record};
 use icu_normalizer::DecomposingNormalizerBorrowed;
 use icu_normalizer::properties::CanonicalCombiningClassMapBorrowed;
-use redb::Key;
+use redb::{Key, Value};
 use uuid::Uuid;
 
 use crate::tables::{self, StoreTable};
@@ -70,8 +71,20 @@ pub(crate) fn indexed_names(name: &str) -> Vec<String> {
     words
 }
 
+/// Where the rows of the indexes go: into a commit, or into the digest that checks them.
+pub(crate) trait IndexRows {
+    /// Adds a row, or removes it.
+    fn set<K: Key, V: Value>(&mut self, table: StoreTable<K, V>, key: K::SelfType<'_>, value: V::SelfType<'_>, is_there: bool);
+}
+
+impl IndexRows for Changes {
+    fn set<K: Key, V: Value>(&mut self, table: StoreTable<K, V>, key: K::SelfType<'_>, value: V::SelfType<'_>, is_there: bool) {
+        if is_there { self.insert(table, key, value) } else { self.remove(table, key) }
+    }
+}
+
 /// Updates the indexes after the record of a blob changed from `old` to `new`.
-pub(crate) fn update(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new: &Record, usage: &mut Usage) {
+pub(crate) fn update(rows: &mut impl IndexRows, blob: BlobId, old: Option<&Record>, new: &Record, usage: &mut Usage) {
     for (record, is_there) in [(old, false), (Some(new), true)] {
         let Some((record, winner)) = record.and_then(|record| Some((record, record.winner()?))) else { continue };
         let stamp = tables::stamp_bytes(winner.stamp, blob);
@@ -85,32 +98,24 @@ pub(crate) fn update(rows: &mut Changes, blob: BlobId, old: Option<&Record>, new
             }
         }
         if record.versions().len() > 1 {
-            set(rows, tables::CONFLICTS, &stamp, is_there);
+            rows.set(tables::CONFLICTS, &stamp, (), is_there);
             tally(&mut usage.conflicts);
         }
         let Some(payload) = winner.content.payload() else {
-            set(rows, tables::TOMBSTONES, &stamp, is_there);
+            rows.set(tables::TOMBSTONES, &stamp, (), is_there);
             tally(&mut usage.tombstones);
             continue;
         };
         tally(&mut usage.live_blobs);
         if let Some((object, owner)) = payload.object.as_deref().zip(blob.owner()) {
             let key = objects::index_key(owner, &object.bucket, &object.key);
-            if is_there {
-                rows.insert(tables::OBJECTS, &key, &objects::index_value(winner.stamp, payload, object));
-            } else {
-                rows.remove(tables::OBJECTS, &key);
-            }
+            rows.set(tables::OBJECTS, &key, &objects::index_value(winner.stamp, payload, object), is_there);
             continue;
         }
-        set(rows, tables::NEWEST, &stamp, is_there);
-        set(rows, tables::IDS, blob.0.as_bytes(), is_there);
-        for name in indexed_names(payload.file_name.as_deref().unwrap_or_default()) {
-            set(rows, tables::NAMES, &name_key(&name, blob), is_there);
+        rows.set(tables::NEWEST, &stamp, (), is_there);
+        rows.set(tables::IDS, blob.0.as_bytes(), (), is_there);
+        for name in BTreeSet::from_iter(indexed_names(payload.file_name.as_deref().unwrap_or_default())) {
+            rows.set(tables::NAMES, &name_key(&name, blob), (), is_there);
         }
     }
-}
-
-fn set<K: Key>(rows: &mut Changes, table: StoreTable<K, ()>, key: K::SelfType<'_>, is_there: bool) {
-    if is_there { rows.insert(table, key, ()) } else { rows.remove(table, key) }
 }

@@ -10,7 +10,8 @@
 //! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record from a peer. The
 //!    record's payloads stay on disk, so they need not be fetched again. The node counts as incomplete until it has
 //!    caught up ([`crate::history::mark_incomplete`]).
-//! 2. The indexes are then rebuilt from the remaining rows.
+//! 2. The indexes are then rebuilt from the remaining rows. So they are if they differ from the records
+//!    ([`super::digest`]).
 //! 3. The check runs on several threads. Each record is checked by exactly one of them, so their combined summary
 //!    equals the summary of a single pass.
 
@@ -20,18 +21,19 @@ use std::ops::RangeInclusive;
 use std::panic::resume_unwind;
 use std::thread;
 
-use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
 use gossip_cdn_protocol::model::summary::Summary;
+use gossip_cdn_protocol::{BlobId, Record};
 use redb::{Database, Durability, Error, ReadableDatabase, WriteTransaction};
 use uuid::Uuid;
 
+use super::digest::Digest;
 use super::encoding;
 use crate::payloads::pins::Pins;
 use crate::tables::{self, KeyBytes, OwnerBytes, RetainedBytes};
 use crate::view::{Memtables, View};
 use crate::writer::commit::Batch;
-use crate::{Usage, opening};
+use crate::{Usage, opening, unless_damaged};
 
 /// Most threads that check rows. A guess: more would wait for the same disk. Only these threads and that of
 /// [`crate::writer::checkpoint`] are not created by the node's `app` module. They end before the check returns.
@@ -39,10 +41,11 @@ const MOST_THREADS: u8 = 8;
 /// How many records are processed before the rows that follow from them are written.
 const AT_ONCE: usize = 10_000;
 
-fn is_right(hasher: &ItemHasher, key: &KeyBytes, row: &[u8]) -> bool {
+/// The record in a row, unless the row is damaged.
+fn intact(hasher: &ItemHasher, key: &KeyBytes, row: &[u8]) -> Option<Record> {
     let key = tables::key_of(key);
-    let record = encoding::record_of(row).ok().filter(|record| *record != gossip_cdn_protocol::Record::default());
-    key == hasher.key(key.blob) && record.is_some_and(|record| encoding::state_of(row).ok() == Some(hasher.state(&record).0))
+    let record = encoding::record_of(row).ok().filter(|record| *record != Record::default())?;
+    (key == hasher.key(key.blob) && encoding::state_of(row).ok() == Some(hasher.state(&record).0)).then_some(record)
 }
 
 /// The result of a check of all rows.
@@ -50,6 +53,22 @@ pub(crate) struct Checked {
     pub(crate) damaged: Vec<KeyBytes>,
     /// The summary of the other rows.
     pub(crate) summary: Summary,
+    /// What the indexes should hold for them.
+    implied: Digest,
+}
+
+impl Checked {
+    fn new(hasher: &ItemHasher) -> Self {
+        Self { damaged: Vec::new(), summary: Summary::new(hasher.sketch().clone()), implied: Digest::default() }
+    }
+
+    /// Whether the indexes match the rows that were checked. An index whose pages are corrupt does not.
+    pub(crate) fn matches_indexes(&self, view: &View) -> Result<bool, Error> {
+        match unless_damaged(|| Digest::of_indexes(view)) {
+            Err(Error::Corrupted(_)) => Ok(false),
+            stored => Ok(stored? == self.implied),
+        }
+    }
 }
 
 /// Checks all rows. The partitions are divided between the processors. Each thread has a view of its own.
@@ -58,11 +77,11 @@ pub(crate) fn check(view: impl Fn() -> Result<View, Error> + Sync, hasher: &Item
     let threads = u8::try_from(processors).unwrap_or(u8::MAX).min(MOST_THREADS);
     thread::scope(|scope| {
         let looking: Vec<_> = shares(threads).map(|share| scope.spawn(|| check_share(&view()?, hasher, share))).collect();
-        let none = Checked { damaged: Vec::new(), summary: Summary::new(hasher.sketch().clone()) };
-        looking.into_iter().try_fold(none, |mut all, share| {
-            let Checked { damaged, summary } = share.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        looking.into_iter().try_fold(Checked::new(hasher), |mut all, share| {
+            let Checked { damaged, summary, implied } = share.join().unwrap_or_else(|panic| resume_unwind(panic))?;
             all.damaged.extend(damaged);
             all.summary.join(&summary);
+            all.implied.join(implied);
             Ok(all)
         })
     })
@@ -76,20 +95,22 @@ fn shares(count: u8) -> impl Iterator<Item = RangeInclusive<u8>> {
     (0..count).map(move |share| place(start(share))..=place(start(share + 1) - 1))
 }
 
-fn check_share(view: &View, hasher: &ItemHasher, partitions: RangeInclusive<u8>) -> Result<Checked, Error> {
+/// Checks the rows of some partitions.
+pub(crate) fn check_share(view: &View, hasher: &ItemHasher, partitions: RangeInclusive<u8>) -> Result<Checked, Error> {
     let end = |hash, blob| tables::key_bytes(RecordKey { hash, blob: BlobId(blob) });
     let first = end(KeyHash::first_of(*partitions.start()), Uuid::nil());
     let last = end(KeyHash::last_of(*partitions.end()), Uuid::max());
-    let (mut damaged, mut summary) = (Vec::new(), Summary::new(hasher.sketch().clone()));
+    let mut checked = Checked::new(hasher);
     for row in view.range(tables::RECORDS, &first..=&last)? {
         let (key, value) = row?;
-        if is_right(hasher, key.value(), value.value()) {
-            summary.add(item(key.value(), value.value())?);
+        if let Some(record) = intact(hasher, key.value(), value.value()) {
+            checked.summary.add(item(key.value(), value.value())?);
+            checked.implied.add_record(key.value(), &record);
         } else {
-            damaged.push(*key.value());
+            checked.damaged.push(*key.value());
         }
     }
-    Ok(Checked { damaged, summary })
+    Ok(checked)
 }
 
 /// The part of a row that peers compare.
@@ -107,7 +128,7 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
             records.remove(key)?;
         }
         let mut owners = transaction.open_table(tables::OWNERS.definition)?;
-        owners.retain(|pair: &OwnerBytes, _| !lost.contains(&tables::owner_key(pair)))?;
+        owners.retain(|pair: &OwnerBytes, is_live| !is_live && !lost.contains(&tables::owner_key(pair)))?;
         let mut retained = transaction.open_table(tables::RETAINED.definition)?;
         retained.retain(|row: &RetainedBytes, ()| !row.first_chunk::<24>().is_some_and(|key| lost.contains(key)))?;
     }

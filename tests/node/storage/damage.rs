@@ -137,6 +137,20 @@ fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
     assert!(node.get(&paths[0]).body == bytes);
 }
 
+#[test]
+fn a_flipped_bit_in_the_index_of_keys_is_repaired_at_the_start() {
+    let mut node = Node::alone();
+    assert_eq!(node.put("/-/buckets/app", b"").status / 100, 2);
+    assert_eq!(node.put("/app/listed-key", b"a").status, 201);
+    assert!(node.server.terminate().success());
+    flip_in_database(&node, b"app\0listed-key");
+    node.restart();
+    assert_eq!([damage(&node, "indexes"), damage(&node, "records")], [1, 0]);
+    eventually("the key is listed", || node.get("/app/").text().contains("listed-key"));
+    let doctor = node_command().args(["doctor", "--node", &node.server.url]).output().unwrap();
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("rebuilt"));
+}
+
 /// Runs the command line's `scrub` at a node. Returns its exit code and its output.
 fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
     let output = node_command().args(["scrub", "--json", "--node", &node.server.url]).output().unwrap();

@@ -1,0 +1,176 @@
+//! Checks the indexes against the records, without sorting or storing either.
+//!
+//! The rows that the records imply and the rows that are stored are each summed into a [`Digest`]. The sums cover the
+//! indexes of lists, the claims of live versions, the missing payloads, and the counters of blobs and buckets.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
+use gossip_cdn_protocol::Record;
+use redb::{Error, Key, Value};
+
+use super::indexes::{self, IndexRows};
+use super::{KeyBytes, StoreTable};
+use crate::bucket_usage::UsageChanges;
+use crate::view::View;
+use crate::{Usage, tables};
+
+/// A sum of hashes, which does not depend on their order. It is compared only within one process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Digest(i128);
+
+impl IndexRows for Digest {
+    fn set<K: Key, V: Value>(&mut self, table: StoreTable<K, V>, key: K::SelfType<'_>, value: V::SelfType<'_>, is_there: bool) {
+        self.count((table.number, K::as_bytes(&key).as_ref(), V::as_bytes(&value).as_ref()), if is_there { 1 } else { -1 });
+    }
+}
+
+impl Digest {
+    /// Adds what a record implies.
+    pub(crate) fn add_record(&mut self, key: &KeyBytes, record: &Record) {
+        let (blob, mut usage, mut buckets) = (tables::key_of(key).blob, Usage::default(), UsageChanges::default());
+        indexes::update(self, blob, None, record, &mut usage);
+        self.add_usage(&usage);
+        buckets.note(blob, None, record);
+        buckets.counters().for_each(|(bucket, counters)| self.add_bucket(bucket, counters));
+        for hash in BTreeSet::from_iter(record.payloads().map(|payload| payload.hash)) {
+            self.set(tables::OWNERS, &tables::owner_bytes(hash, key), true, true);
+        }
+    }
+
+    pub(crate) fn join(&mut self, other: Self) {
+        self.0 = self.0.wrapping_add(other.0);
+    }
+
+    /// The digest of what is stored. It equals that of all records if the indexes are right.
+    pub(crate) fn of_indexes(view: &View) -> Result<Self, Error> {
+        let mut digest = Self::default();
+        for table in [tables::NEWEST, tables::TOMBSTONES, tables::CONFLICTS] {
+            digest.add_table(view, table)?;
+        }
+        digest.add_table(view, tables::NAMES)?;
+        digest.add_table(view, tables::IDS)?;
+        digest.add_table(view, tables::OBJECTS)?;
+        digest.add_usage(&view.meta(tables::USAGE)?.unwrap_or_default());
+        for row in view.range(tables::BUCKET_USAGE, ..)? {
+            row.map(|(bucket, counters)| digest.add_bucket(bucket.value(), counters.value()))?;
+        }
+        digest.add_claims(view)?;
+        Ok(digest)
+    }
+
+    fn add_table<K: Key + Copy, V: Value + Copy>(&mut self, view: &View, table: StoreTable<K, V>) -> Result<(), Error> {
+        view.range(table, ..)?.try_for_each(|row| row.map(|(key, value)| self.set(table, key.value(), value.value(), true)))
+    }
+
+    /// Adds the claims of live versions. The payloads that they lack and the rows of missing payloads cancel out.
+    fn add_claims(&mut self, view: &View) -> Result<(), Error> {
+        let mut last = None;
+        for row in view.range(tables::OWNERS, ..)? {
+            let (claim, is_live) = row.map(|(claim, is_live)| (*claim.value(), is_live.value()))?;
+            if !is_live {
+                continue;
+            }
+            self.set(tables::OWNERS, &claim, true, true);
+            let (hash, _) = tables::halves::<32, 24>(&claim);
+            if last.replace(hash) != Some(hash) && !view.has(tables::PAYLOADS, &hash)? {
+                self.count(hash, 1);
+            }
+        }
+        view.range(tables::MISSING, ..)?.try_for_each(|row| row.map(|(hash, _)| self.count(hash.value(), -1)))
+    }
+
+    fn add_usage(&mut self, usage: &Usage) {
+        for (name, count) in [("live", usage.live_blobs), ("tombstones", usage.tombstones), ("conflicts", usage.conflicts)] {
+            self.count(name, count.into());
+        }
+    }
+
+    fn add_bucket(&mut self, bucket: &[u8], (objects, bytes): (i128, i128)) {
+        self.count(("objects", bucket), objects);
+        self.count(("bytes", bucket), bytes);
+    }
+
+    /// Adds something so many times.
+    fn count(&mut self, what: impl Hash, times: i128) {
+        if times != 0 {
+            let mut hasher = DefaultHasher::new();
+            what.hash(&mut hasher);
+            self.0 = self.0.wrapping_add(times.wrapping_mul(hasher.finish().into()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use gossip_cdn_protocol::history::disk::{Founding, HistoryChange, HistoryStore as _};
+    use gossip_cdn_protocol::model::object::Object;
+    use gossip_cdn_protocol::model::owner::OwnerId;
+    use gossip_cdn_protocol::{BlobId, Content, Payload, Persist};
+    use redb::{ReadableTable as _, WriteTransaction};
+
+    use super::*;
+    use crate::fixture::{Fixture, blob, content, node, write};
+    use crate::writer::queue::Request;
+
+    /// A store with a row in each index.
+    async fn filled() -> Fixture {
+        let fixture = Fixture::new();
+        let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: true };
+        let history = vec![HistoryChange::Join(founding), HistoryChange::Skip(7)];
+        fixture.store.persist(Persist { history, ..Persist::default() }).await.await.unwrap().unwrap();
+        let new = |origin, content| write(&Record::default(), origin, 5, content);
+        // The name has the same further word twice, as far as the index keeps it.
+        let mut conflict = new(2, content(b"here", Some(&"a ".repeat(50))));
+        conflict.merge(&new(1, content(b"absent", None)));
+        let payload = Payload { object: Some(Arc::new(Object::new("app", "key"))), ..content(b"here", None).payload().unwrap().clone() };
+        let (object_id, object) = (BlobId::of_key(OwnerId::FOUNDER, "app", "key"), new(1, Content::Payload(payload)));
+        let _stored = fixture.upload(b"here").await;
+        fixture.persist(&[(blob(1), &conflict), (blob(2), &new(1, Content::Tombstone)), (object_id, &object)]).await;
+        fixture.store.shared.queue.ask(Request::Checkpoint).await.unwrap();
+        fixture
+    }
+
+    /// Flips a bit in the last byte of the first key of a table.
+    fn flip<K: Key, V: Value>(transaction: &WriteTransaction, table: StoreTable<K, V>) {
+        let mut table = transaction.open_table(table.definition).unwrap();
+        let first = table
+            .first()
+            .unwrap()
+            .map(|(key, value)| (K::as_bytes(&key.value()).as_ref().to_vec(), V::as_bytes(&value.value()).as_ref().to_vec()));
+        let (mut key, value) = first.unwrap();
+        table.remove(K::from_bytes(&key)).unwrap();
+        *key.last_mut().unwrap() ^= 1;
+        table.insert(K::from_bytes(&key), V::from_bytes(&value)).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_flipped_bit_in_any_index_is_found_and_the_indexes_are_rebuilt() {
+        let flips: [fn(&WriteTransaction); 9] = [
+            |transaction| flip(transaction, tables::NEWEST),
+            |transaction| flip(transaction, tables::NAMES),
+            |transaction| flip(transaction, tables::IDS),
+            |transaction| flip(transaction, tables::TOMBSTONES),
+            |transaction| flip(transaction, tables::CONFLICTS),
+            |transaction| flip(transaction, tables::OBJECTS),
+            |transaction| flip(transaction, tables::BUCKET_USAGE),
+            |transaction| flip(transaction, tables::OWNERS),
+            |transaction| flip(transaction, tables::MISSING),
+        ];
+        let mut fixture = filled().await.reopened();
+        let state = |fixture: &Fixture| (Digest::of_indexes(&fixture.store.shared.view().unwrap()).unwrap(), fixture.store.usage());
+        let right = state(&fixture);
+        assert_eq!((fixture.store.damage().indexes, fixture.store.check_rows().unwrap().are_indexes_right), (0, true));
+        for (number, flip) in flips.into_iter().enumerate() {
+            let transaction = fixture.store.shared.database.begin_write().unwrap();
+            flip(&transaction);
+            transaction.commit().unwrap();
+            assert!(!fixture.store.check_rows().unwrap().are_indexes_right, "{number}");
+            fixture = fixture.reopened();
+            assert_eq!((fixture.store.damage().indexes, &state(&fixture)), (1, &right), "{number}");
+        }
+        assert_eq!(fixture.store.remembered().unwrap().lacks, None, "no record was lost");
+    }
+}
