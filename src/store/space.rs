@@ -25,7 +25,7 @@ use quick_cache::sync::Cache;
 use crate::writer::queue::Request;
 use crate::{Disk, Shared, Store};
 
-/// Bytes beyond the reserve and the headroom that cache leaves free. A guess: what the tables grow by between two commits.
+/// How many more bytes cache leaves free than replicas do. A guess: what the tables grow by between two commits.
 const CACHE_MARGIN: u64 = 256 << 20;
 /// A space that follows the disk changes only by more than this fraction of itself, because each change moves copies
 /// between the nodes. A guess.

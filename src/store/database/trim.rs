@@ -1,11 +1,11 @@
 //! Gives the free pages of the database back to the file system, by punching holes into its file (a *trim*).
 //!
 //! redb reuses free pages, but only for rows, and its compaction excludes all readers for as long as it runs. A trim
-//! runs beside readers and the writer, and needs no room on the disk. It is a mark and sweep over the blocks of the file:
+//! runs beside readers and the writer, and needs no room on the disk. It marks and sweeps the blocks of the file:
 //!
 //! 1. From the beginning of a trim, every block is marked before the database writes it.
 //! 2. After a checkpoint, redb checks the integrity of that commit through a second handle, and every block that it
-//!    reads is marked. The check verifies the checksum of every page, so it reads all that a reader or a recovery needs.
+//!    reads is marked. The check verifies every page, so it reads all that a reader or a recovery needs.
 //! 3. When the readers of earlier commits have finished, the blocks without a mark become holes.
 //! 4. No hole is punched if the check fails, or after the database was closed.
 //!
@@ -218,8 +218,8 @@ fn freed_earlier(shared: &Shared) -> Result<u64, Error> {
 /// Marks every block of the last commit. Returns the length of the file at that commit.
 fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
     let Shared { database, folder, .. } = shared;
-    // The reader keeps later commits from reusing the pages of the tables. It does not protect the header and redb's own
-    // bookkeeping, but those were written since the trim began, so they are copied before the next commit.
+    // The reader keeps later commits from reusing the pages of the tables. It does not protect the header and redb's
+    // own bookkeeping, but those were written since the trim began, so they are copied before the next commit.
     let no_commit = database.begin_write()?;
     let _reader = database.begin_read()?;
     let overlay = Overlay::of(File::open(folder.database())?)?;
