@@ -11,10 +11,10 @@
 //! With `--to`, files go into a bucket and keep their folders: see [`folder`].
 
 mod folder;
+mod input;
 
 use std::cell::Cell;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,6 +35,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use walkdir::{DirEntry, WalkDir};
 
 use self::folder::FolderUpload;
+use self::input::{Input, Sent};
 use super::bucket::KeyRef;
 use super::client::{self, Client, IDLE, with_query};
 use super::error::{CommandError, Tally};
@@ -43,8 +44,6 @@ use super::{Connection, NodeUrl, Outcome};
 
 /// Uploads in progress at the same time.
 const AT_ONCE: usize = 4;
-/// Bytes read from a file at a time.
-const CHUNK: u64 = 1 << 20;
 /// Most attempts while the node is busy.
 const ATTEMPTS: usize = 6;
 /// Seconds that a node waits for copies by default.
@@ -94,7 +93,7 @@ struct UploadSource {
     name: Option<String>,
     /// Its path below the folder that the user named, or else its name.
     below: Option<String>,
-    /// Length, if it is known beforehand: that of regular files.
+    /// The size that the file system states for a regular file. The content may differ: see [`input`].
     size: Option<u64>,
 }
 
@@ -282,7 +281,7 @@ async fn upload_one(
         };
         match client::busy(&response).filter(|_| attempts > 0 && source.path.as_ref().is_some_and(|path| path.is_file())) {
             Some(pause) => tokio::time::sleep(pause).await,
-            None => break finish(client, &source, reading, response).await,
+            None => break finish(screen, client, &source, reading, response).await,
         }
     };
     bar.finish_and_clear();
@@ -299,14 +298,12 @@ async fn send(
     order: &UploadOrder,
     source: &UploadSource,
     bar: &ProgressBar,
-) -> Result<(JoinHandle<ContentHash>, ClientResponse), CommandError> {
-    let input: Box<dyn Read + Send> = match &source.path {
-        None => Box::new(io::stdin()),
-        Some(path) => Box::new(File::open(path).map_err(|error| CommandError::of_file("read", path, &error))?),
-    };
-    let (chunks, mut read) = mpsc::channel(1);
-    let size = source.size;
-    let reading = spawn_blocking(move || read_through(input, size, &chunks));
+) -> Result<(JoinHandle<Sent>, ClientResponse), CommandError> {
+    let path = source.path.clone();
+    let opened = spawn_blocking(move || Input::open(path.as_deref())).await.map_err(io::Error::other).flatten();
+    let input = opened.map_err(|error| CommandError::Failed(format!("cannot read the file: {error}")))?;
+    let (size, (chunks, mut read)) = (input.length, mpsc::channel(1));
+    let reading = spawn_blocking(move || input.read_through(&chunks));
     let progress = bar.clone();
     let bytes = stream::poll_fn(move |context| read.poll_recv(context)).inspect_ok(move |chunk: &Bytes| progress.inc(chunk.len() as u64));
     let body = match size {
@@ -349,36 +346,12 @@ fn of_upload(node: &NodeUrl, sent: u64, error: &SendRequestError) -> CommandErro
     CommandError::of_send(node, error)
 }
 
-/// Reads and hashes the input, and passes it on. A file that became shorter is an error. Of one that grew, only the
-/// announced length is read.
-fn read_through(mut input: impl Read, size: Option<u64>, chunks: &mpsc::Sender<io::Result<Bytes>>) -> ContentHash {
-    let mut hasher = blake3::Hasher::new();
-    let mut left = size.unwrap_or(u64::MAX);
-    while left > 0 {
-        let mut chunk = Vec::new();
-        let read = match input.by_ref().take(left.min(CHUNK)).read_to_end(&mut chunk) {
-            Ok(0) if size.is_none() => break,
-            Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file became shorter while it was read")),
-            read => read.map(|_| Bytes::from(chunk)),
-        };
-        if let Ok(chunk) = &read {
-            hasher.update(chunk);
-            left -= chunk.len() as u64;
-        }
-        let failed = read.is_err();
-        // The upload was broken off, so no more chunks are needed.
-        if chunks.blocking_send(read).is_err() || failed {
-            break;
-        }
-    }
-    ContentHash(*hasher.finalize().as_bytes())
-}
-
 /// Reads the node's description of what it stored, and compares the hashes.
 async fn finish(
+    screen: &Screen,
     client: &Client,
     source: &UploadSource,
-    reading: JoinHandle<ContentHash>,
+    reading: JoinHandle<Sent>,
     response: ClientResponse,
 ) -> Result<Done, CommandError> {
     if !response.status().is_success() {
@@ -388,13 +361,16 @@ async fn finish(
         .await
         .map_err(|cut| CommandError::Failed(format!("the blob was stored, but the response with its link was cut off: {cut}")))?;
     let stored: Stored = client.parse(&body)?;
-    if reading.await.ok() != Some(stored.blake3) {
+    let Some(sent) = reading.await.ok().filter(|sent| sent.hash == stored.blake3) else {
         return Err(CommandError::Failed(format!(
             "the bytes stored at {} differ from those that were sent: delete that blob and try again",
             stored.url
         )));
-    }
+    };
     let path = source.path.as_ref().map(|path| path.to_string_lossy().into_owned());
+    if let Some(path) = path.as_ref().filter(|_| sent.has_grown) {
+        screen.note(&format!("{} grew while it was read; the bytes that were added were not uploaded", printable(path)));
+    }
     let mut raw: Value = client.parse(&body)?;
     if let Some(members) = raw.as_object_mut() {
         members.insert("path".into(), path.clone().into());
@@ -418,18 +394,5 @@ mod tests {
             .map(|source| source.map(|source| (source.name.unwrap(), source.size)))
             .collect();
         assert_eq!(found, [Ok(("a".into(), None)), Ok(("deep.txt".into(), Some(5))), Ok(("x".into(), Some(1)))]);
-    }
-
-    #[test]
-    fn chunks_end_where_the_announced_length_does() {
-        let read = |size| {
-            let (chunks, mut read) = mpsc::channel(9);
-            let hash = read_through(b"abcdef".as_slice(), size, &chunks);
-            let chunks: Vec<_> = std::iter::from_fn(|| read.try_recv().ok()).map(|chunk| chunk.map_err(|error| error.kind())).collect();
-            (hash, chunks)
-        };
-        assert_eq!(read(Some(4)), (ContentHash::of(b"abcd"), vec![Ok("abcd".into())]));
-        assert_eq!(read(None), (ContentHash::of(b"abcdef"), vec![Ok("abcdef".into())]));
-        assert_eq!(read(Some(7)).1, [Ok("abcdef".into()), Err(io::ErrorKind::UnexpectedEof)]);
     }
 }

@@ -414,6 +414,17 @@ fn holders_members_status_and_doctor_show_the_network() {
 }
 
 #[test]
+fn put_uploads_the_content_of_a_file_that_states_another_size() {
+    let node = Node::alone();
+    for path in ["/sys/class/net/lo/mtu", "/proc/version"] {
+        let content = std::fs::read(path).unwrap();
+        assert_ne!(std::fs::metadata(path).unwrap().len(), content.len() as u64);
+        let stored = run(at(&node), &["put", path]).expect(0);
+        assert_eq!(run(at(&node), &["get", stored.lines()[0]]).expect(0).out, content);
+    }
+}
+
+#[test]
 fn doctor_names_a_remedy_for_what_is_wrong() {
     let mut network = Network::of(2);
     eventually("both vote", || network.nodes[0].status()["epoch"]["voters"].as_array().is_some_and(|voters| voters.len() == 2));
