@@ -21,17 +21,31 @@ const CHARSET: &str = "; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Types of extensions for which `mime_guess` 2.0.5 has none, or one that browsers and firmware do not recognise.
-const TYPES: [(&str, &str); 6] = [
-    ("efi", "application/efi"),
-    ("m4a", "audio/mp4"),
-    ("m4v", "video/mp4"),
-    ("obj", "model/obj"),
-    ("rpm", "application/x-rpm"),
-    ("zst", "application/zstd"),
+/// Compared with the tables of Chromium (`mime_util.cc`), Firefox (`nsExternalHelperAppService.cpp`) and WebKit
+/// (`MIMETypeRegistry.cpp`).
+const TYPES: &[(&str, &[&str])] = &[
+    ("application/efi", &["efi"]),
+    ("application/vnd.apple.mpegurl", &["m3u8"]),
+    ("application/x-rpm", &["rpm"]),
+    ("application/xhtml+xml", &["xhtm"]),
+    ("application/zstd", &["zst"]),
+    ("audio/mp4", &["f4a", "m4a", "m4b", "m4p", "m4r"]),
+    ("audio/mpeg", &["mpega"]),
+    ("font/otf", &["otf"]),
+    ("font/woff", &["woff"]),
+    ("image/avif", &["avifs"]),
+    ("image/jpeg", &["pjp", "pjpeg"]),
+    ("image/x-icon", &["cur"]),
+    ("model/obj", &["obj"]),
+    ("text/html", &["ehtml", "shtm"]),
+    ("text/javascript", &["cjs", "mjs"]),
+    ("video/iso.segment", &["m4s"]),
+    ("video/mp2t", &["m2t", "m2ts", "ts"]),
+    ("video/mp4", &["f4v", "m4v"]),
+    ("video/ogg", &["ogm"]),
 ];
 
-/// Extensions of source code for which `mime_guess` has another type: TypeScript (`.ts`) and `go.mod` count as videos
-/// there.
+/// Extensions of source code that also stand for another type: TypeScript (`.ts`) and `go.mod` would count as videos.
 const SOURCE_CODE: [&str; 24] = [
     "bat", "csh", "dart", "dot", "latex", "man", "mod", "org", "php", "pl", "pm", "pot", "pub", "scm", "sh", "sql", "srt", "t", "tcl",
     "tex", "texi", "tpl", "ts", "vhd",
@@ -52,7 +66,7 @@ fn extension(file_name: &str) -> String {
 
 fn by_extension(file_name: &str) -> &'static str {
     let extension = extension(file_name);
-    let known = TYPES.iter().find(|(known, _)| *known == extension).map(|(_, media_type)| *media_type);
+    let known = TYPES.iter().find(|(_, extensions)| extensions.contains(&extension.as_str())).map(|(media_type, _)| *media_type);
     known.or_else(|| mime_guess::from_ext(&extension).first_raw()).unwrap_or(BYTES)
 }
 
@@ -167,7 +181,7 @@ mod tests {
         for name in [None, Some("Makefile"), Some("main.go"), Some("index.ts"), Some("go.mod"), Some("run.sh"), Some("notes.ORG")] {
             assert_eq!(of(name, b"text"), TEXT, "{name:?}");
         }
-        assert_eq!(of(Some("part.ts"), b"G\x40\x00\x10"), "video/vnd.dlna.mpeg-tts");
+        assert_eq!(of(Some("part.ts"), b"G\x40\x00\x10"), "video/mp2t");
         assert_eq!(of(Some("installer.sh"), b"#!/bin/sh\n\x7FELF\x02\x00"), "application/x-sh");
         assert_eq!(of(None, b"\x7FELF\x02\x00"), BYTES);
         assert_eq!(of(Some("page.html"), b"<p>"), "text/html; charset=utf-8", "its name tells enough");

@@ -16,26 +16,37 @@ use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_server::content_policy::ContentPolicy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Types that a browser shows without running anything in them, besides texts.
+/// Types that a browser shows without running anything in them, besides texts. Playlists are left out, because they
+/// make a browser request other URLs.
 const INLINE: &[&str] = &[
     "application/javascript",
     "application/json",
+    "application/ogg",
     "application/pdf",
     "audio/aac",
     "audio/flac",
+    "audio/matroska",
+    "audio/mp3",
     "audio/mp4",
     "audio/mpeg",
     "audio/ogg",
     "audio/wav",
     "audio/webm",
     "audio/x-m4a",
+    "audio/x-matroska",
     "audio/x-wav",
+    "image/apng",
     "image/avif",
     "image/bmp",
     "image/gif",
     "image/jpeg",
+    "image/jxl",
     "image/png",
+    "image/vnd.microsoft.icon",
     "image/webp",
+    "image/x-icon",
+    "video/3gpp",
+    "video/matroska",
     "video/mp4",
     "video/ogg",
     "video/quicktime",

@@ -43,6 +43,25 @@ fn common_images_audio_video_pdf_and_texts_open_in_the_browser() {
 }
 
 #[test]
+fn the_extension_of_a_picture_sound_or_video_is_enough_to_open_it() {
+    let node = Node::alone();
+    let pictures = "apng avif avifs bmp cur gif ico jfif jpeg jpg jxl pjp pjpeg png webp";
+    let sounds = "aac f4a flac m4a m4b m4r mka mp2 mp3 mpega oga ogg opus wav weba";
+    let videos = "3gp 3gpp f4v m4v mkv mov mp4 ogm ogv webm";
+    for (kind, extensions) in [("image/", pictures), ("audio/", sounds), ("video/", videos)] {
+        for extension in extensions.split(' ') {
+            let answer = node.get(&node.upload(&format!("a.{extension}"), b"\0"));
+            let (media_type, disposition) = (answer.header("content-type"), answer.header("content-disposition"));
+            assert!(media_type.starts_with(kind) && disposition.starts_with("inline"), "{extension}: {media_type}, {disposition}");
+        }
+    }
+    // Browsers refuse to run a script that is served as plain text.
+    for name in ["a.js", "a.cjs", "a.mjs"] {
+        assert_eq!(node.get(&node.upload(name, b"1")).header("content-type"), "text/javascript; charset=utf-8", "{name}");
+    }
+}
+
+#[test]
 fn everything_else_is_saved_and_runs_nowhere() {
     let node = Node::alone();
     for media_type in [
