@@ -1,12 +1,18 @@
-//! Chooses the address that a node advertises to other nodes.
+//! Chooses the address on which a node listens, and the address that it advertises to other nodes.
 //!
-//! A node that listens on a wildcard address advertises the local address that has a route to the nodes it knows of. If
-//! it knows of none, a locked node uses the address of the default route, and an open node requires `--advertise`.
+//! 1. Without `--listen`, a node listens on loopback. A locked node that knows of a node on another machine listens on
+//!    all interfaces instead.
+//! 2. A node does not start if it would advertise a loopback address to a node on another machine.
+//! 3. A node that listens on a wildcard address advertises the local address that has a route to the nodes it knows of.
+//!    If those are all on loopback, it uses the address of the default route. If it knows of none, a locked node does
+//!    the same, and an open node requires `--advertise`.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
+use awc::http::Uri;
 use gossip_cdn_protocol::MemberState;
+use gossip_cdn_server::serve;
 use gossip_cdn_store::Store;
 use tokio::task::spawn_blocking;
 
@@ -27,21 +33,81 @@ pub(super) struct Advertised {
     pub(super) is_unknown: bool,
 }
 
-/// Chooses the address. If that needs a route to other nodes, waits for one: names may not resolve yet after a power
-/// cut. `store` is the node's data folder, unless that is new.
-pub(super) async fn advertised(config: &NodeConfig, listening: SocketAddr, store: Option<&Store>) -> Result<Advertised, StartError> {
+/// The nodes that a starting node will call.
+pub(super) struct Contacts {
+    /// Their base URLs.
+    urls: Vec<String>,
+    is_locked: bool,
+}
+
+impl Contacts {
+    /// `store` is the node's data folder, unless that is new or not open yet.
+    pub(super) fn of(config: &NodeConfig, store: Option<&Store>) -> Result<Self, StartError> {
+        let credentials = store.and_then(|store| store.identity().node_credentials);
+        let is_locked = config.locks() || credentials.is_some();
+        let mut urls = config.bootstraps_in_use(is_locked).to_vec();
+        urls.extend(config.join.iter().flatten().flat_map(Join::addresses));
+        let members = store.map(known_members).transpose()?.unwrap_or_default();
+        if members.is_empty() {
+            urls.extend(credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address));
+        }
+        urls.extend(members.into_iter().filter(|member| member.state != MemberState::Forgotten).map(|member| member.address));
+        Ok(Self { urls, is_locked })
+    }
+
+    /// Returns a listener that the contacts can reach: the given one, or one on all interfaces instead of the default.
+    pub(super) async fn listener(&self, config: &NodeConfig, listener: TcpListener) -> Result<TcpListener, StartError> {
+        let listening = listener.local_addr()?;
+        let may_widen = self.is_locked && config.listen.is_none();
+        let (urls, advertise) = (self.urls.clone(), config.advertise.clone());
+        // The system's name lookup can block.
+        let chosen = spawn_blocking(move || wildcard_for(&urls, listening, may_widen, advertise.as_deref()));
+        let Some(wildcard) = chosen.await.map_err(std::io::Error::other)?? else { return Ok(listener) };
+        drop(listener);
+        serve::listen(SocketAddr::new(wildcard, listening.port())).map_err(StartError::Listen)
+    }
+}
+
+/// The wildcard address on which the node must listen, so that the nodes at `urls` can reach it. `None` if it can stay
+/// where it is listening.
+fn wildcard_for(urls: &[String], listening: SocketAddr, may_widen: bool, advertise: Option<&str>) -> Result<Option<IpAddr>, StartError> {
+    let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
+    // A name that does not resolve yet counts as another machine.
+    let remote = || urls.iter().map(|url| (url, resolve(url))).filter(|(_, found)| !found.iter().any(is_on_this_machine));
+    let setting = match advertise {
+        Some(url) => is_loopback_url(url).then(|| format!("--advertise {url}")),
+        None => (is_loopback(&listening) && !may_widen).then(|| format!("--listen {listening}")),
+    };
+    // A machine without a route may run on loopback, for example to read a backup.
+    if let Some(setting) = setting
+        && let Some((url, _)) = remote().find(|(_, found)| found.iter().any(|address| towards(*address).is_some()))
+    {
+        let remedy = match advertise {
+            Some(_) => "advertise an address that it can reach, or remove the flag",
+            None => "use --listen 0.0.0.0:7701, or set --advertise to an address that is forwarded to this node",
+        };
+        return Err(StartError::Config(format!("{setting} is a loopback address, so {url} could not reach this node; {remedy}")));
+    }
+    let first = (may_widen && is_loopback(&listening)).then(|| remote().next()).flatten();
+    let is_ipv6_only = |found: &[SocketAddr]| !found.is_empty() && found.iter().all(SocketAddr::is_ipv6);
+    Ok(first.map(|(_, found)| if is_ipv6_only(&found) { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }))
+}
+
+/// Whether a URL names loopback by itself. Other names may mean something else on other machines.
+fn is_loopback_url(url: &str) -> bool {
+    let url: Uri = url.parse().unwrap_or_default();
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback() || ip.is_unspecified())
+}
+
+/// Chooses the address to advertise. If that needs a route to other nodes, waits for one: names may not resolve yet
+/// after a power cut.
+pub(super) async fn advertised(config: &NodeConfig, listening: SocketAddr, contacts: Contacts) -> Result<Advertised, StartError> {
     if config.advertise.is_some() || !listening.ip().is_unspecified() {
         return Ok(Advertised { url: config.advertise.clone().unwrap_or_else(|| format!("http://{listening}")), is_unknown: false });
     }
-    let credentials = store.and_then(|store| store.identity().node_credentials);
-    let is_locked = config.locks() || credentials.is_some();
-    let mut urls = config.bootstraps_in_use(is_locked).to_vec();
-    urls.extend(config.join.iter().flatten().flat_map(Join::addresses));
-    urls.extend(credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address));
-    let members = store.map(known_members).transpose()?.into_iter().flatten();
-    urls.extend(members.filter(|member| member.state != MemberState::Forgotten).map(|member| member.address));
-    let authorities = urls.iter().map(|url| url.split_once("://").map_or(url.as_str(), |(_, authority)| authority).to_owned());
-    let others: Vec<String> = authorities.chain(config.lan.map(|lan| lan.to_string())).collect();
+    let Contacts { urls: mut others, is_locked } = contacts;
+    others.extend(config.lan.map(|lan| lan.to_string()));
     if others.is_empty() && !is_locked {
         return Err(StartError::Config(format!(
             "--listen {listening} is a wildcard address, and without a bootstrap node or --lan the node cannot detect \
@@ -51,21 +117,21 @@ pub(super) async fn advertised(config: &NodeConfig, listening: SocketAddr, store
     let is_ipv4 = listening.is_ipv4();
     let routed = if others.is_empty() { None } else { Some(wait_for_route(others, is_ipv4).await?) };
     // Nodes on other machines may join later, and they cannot use a loopback address.
-    let default_route = || UNROUTED.iter().find_map(|authority| towards(authority, is_ipv4));
-    let found = routed.filter(|ip| !is_locked || !ip.is_loopback()).or_else(default_route).or(routed);
+    let default_route = || route_to(&UNROUTED, is_ipv4);
+    let found = routed.filter(|ip| !ip.is_loopback()).or_else(default_route).or(routed);
     let loopback = if is_ipv4 { IpAddr::from(Ipv4Addr::LOCALHOST) } else { Ipv6Addr::LOCALHOST.into() };
     let address = SocketAddr::new(found.unwrap_or(loopback), listening.port());
     tracing::info!(%address, "listening on all interfaces; chose an address to advertise to other nodes (--advertise sets another)");
     Ok(Advertised { url: format!("http://{address}"), is_unknown: found.is_none() })
 }
 
-/// The local address that leads to the first of these hosts that has a route.
+/// Waits until [`route_to`] finds a route.
 async fn wait_for_route(others: Vec<String>, is_ipv4: bool) -> Result<IpAddr, StartError> {
     let mut is_logged = false;
     loop {
         let asked = others.clone();
         // The system's name lookup can block.
-        let found = spawn_blocking(move || asked.iter().find_map(|authority| towards(authority, is_ipv4))).await;
+        let found = spawn_blocking(move || route_to(&asked, is_ipv4)).await;
         if let Some(ip) = found.map_err(std::io::Error::other)? {
             return Ok(ip);
         }
@@ -80,10 +146,32 @@ async fn wait_for_route(others: Vec<String>, is_ipv4: bool) -> Result<IpAddr, St
     }
 }
 
-/// The address of this machine that leads to `authority`, whose port is 80 unless it names another.
-fn towards(authority: &str, is_ipv4: bool) -> Option<IpAddr> {
+/// The address of this machine that leads to the first of these hosts. It is loopback only if no other route exists.
+fn route_to(hosts: &[impl AsRef<str>], is_ipv4: bool) -> Option<IpAddr> {
+    let addresses = hosts.iter().flat_map(|host| resolve(host.as_ref())).filter(|address| !is_ipv4 || address.is_ipv4());
+    let mut routes = addresses.filter_map(towards);
+    let first = routes.next()?;
+    Some(if first.is_loopback() { routes.find(|ip| !ip.is_loopback()).unwrap_or(first) } else { first })
+}
+
+/// The addresses of a base URL or an authority, whose port is 80 unless it names another. Blocks.
+fn resolve(url: &str) -> Vec<SocketAddr> {
+    let authority = url.split_once("://").map_or(url, |(_, authority)| authority);
+    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let found = if has_port { authority.to_socket_addrs() } else { format!("{authority}:80").to_socket_addrs() };
+    found.into_iter().flatten().collect()
+}
+
+/// The address of this machine that leads to `destination`.
+fn towards(destination: SocketAddr) -> Option<IpAddr> {
     // Connecting a datagram socket sends nothing, but makes the system choose the local address for that destination.
-    let socket = UdpSocket::bind(if is_ipv4 { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-    socket.connect(authority).or_else(|_| socket.connect(format!("{authority}:80"))).ok()?;
+    let socket = UdpSocket::bind(if destination.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(destination).ok()?;
     socket.local_addr().ok().map(|address| address.ip().to_canonical())
+}
+
+/// The system reaches an address of its own from that same address, or from loopback.
+fn is_on_this_machine(address: &SocketAddr) -> bool {
+    let ip = address.ip().to_canonical();
+    ip.is_loopback() || towards(*address).is_some_and(|local| local == ip || local.is_loopback())
 }

@@ -53,7 +53,8 @@ pub const BOOTSTRAP: &str = "http://127.0.0.1:7700";
 /// Default name of the cluster.
 pub const CLUSTER: &str = "gossip-cdn";
 
-const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7701);
+/// Where a node listens by default, unless it is locked and knows of a node on another machine.
+pub(crate) const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7701);
 /// Default limit of a blob's size: 64 GiB.
 const MAX_BLOB: Size = Size(64 << 30);
 /// Highest limit of a blob's size: 1 PiB. A guess; it keeps sums of sizes far from overflowing.
@@ -95,8 +96,8 @@ pub struct ConfigError(String);
 pub struct NodeConfig {
     /// The name under which people see the node.
     pub name: String,
-    /// Where to listen; port 0 takes a free one.
-    pub listen: SocketAddr,
+    /// Where to listen, if the operator has chosen that; port 0 takes a free one.
+    pub listen: Option<SocketAddr>,
     /// The data folder; if `None`, one named after the port, which is known only when it is bound.
     pub data: Option<PathBuf>,
     /// Base URLs of bootstrap nodes; empty with `--no-bootstrap`.
@@ -209,7 +210,7 @@ impl NodeConfig {
         let (hosts, sites) = hosts::read(stronger(flags.host, file.host))?;
         let config = Self {
             name: node_name(flags.name.or(file.name))?,
-            listen: flags.listen.or(file.listen).unwrap_or(LISTEN),
+            listen: flags.listen.or(file.listen),
             data: flags.data.or(file.data),
             bootstrap_unsaid: bootstrap.is_none(),
             bootstrap: bootstrap.unwrap_or_else(|| vec![BOOTSTRAP.into()]),
@@ -348,7 +349,7 @@ impl NodeConfig {
             max_requests: self.max_connections.or_else(|| closed.then(default_max_connections)).map(|most| most / 2),
             failed_logins: self.failed_logins,
             is_locked: closed,
-            is_exposed: !closed && !self.listen.ip().to_canonical().is_loopback(),
+            is_exposed: !closed && self.listen.is_some_and(|listen| !listen.ip().to_canonical().is_loopback()),
             public_blobs: self.public_blobs,
             root_key: self.root_key().cloned(),
             buckets: self.buckets.clone(),
@@ -516,7 +517,7 @@ mod tests {
     fn without_settings_the_defaults_hold() {
         let config = resolve("").unwrap();
         assert_eq!(config, NodeConfig::default());
-        assert_eq!((config.listen, config.bootstrap, config.cluster.as_str()), (LISTEN, vec![BOOTSTRAP.to_owned()], CLUSTER));
+        assert_eq!((config.listen, config.bootstrap, config.cluster.as_str()), (None, vec![BOOTSTRAP.to_owned()], CLUSTER));
         assert_eq!((config.max_blob, config.max_uploads, config.cache_bytes), (64 << 30, 256, 64 << 20));
         assert_eq!((config.client_timeout, config.workers, config.log.as_str()), (ClientTimeout::default(), None, "info"));
     }
@@ -525,7 +526,7 @@ mod tests {
     fn a_flag_is_stronger_than_the_file_and_the_file_than_the_default() {
         let toml = "listen = \"127.0.0.1:9000\"\nmax_blob = \"1GiB\"\ncache = 2097152\nhost = [\"a\", \"b\"]\nworkers = 3\nlog_format = \"json\"\n";
         let config = with_file(toml, "--max-blob 2GiB --host c --log debug").unwrap();
-        assert_eq!(config.listen.port(), 9000);
+        assert_eq!(config.listen.unwrap().port(), 9000);
         assert_eq!(config.max_blob, 2 << 30);
         assert_eq!(config.cache_bytes, 2 << 20);
         assert_eq!(config.hosts, ["c"]);

@@ -58,8 +58,8 @@ use tokio_util::task::TaskTracker;
 
 pub use self::demo::{RunningDemo, run_demo};
 use crate::acme::{Renewed, Renewer};
-use crate::address::Advertised;
-use crate::config::NodeConfig;
+use crate::address::{Advertised, Contacts};
+use crate::config::{LISTEN, NodeConfig};
 
 /// How long requests in flight may take after a stop was requested.
 const DRAIN: Duration = Duration::from_secs(10);
@@ -248,10 +248,11 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let open_files = open_files::raise();
     let certificate = config.certificate.clone().map(|(chain, key)| Certificate::open(chain, key).map(Arc::new)).transpose();
     let certificate = certificate.map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
-    let listener = serve::listen(config.listen).map_err(StartError::Listen)?;
+    let listener = serve::listen(config.listen.unwrap_or(LISTEN)).map_err(StartError::Listen)?;
+    let port = listener.local_addr()?.port();
+    let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")));
+    let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir)).await?;
     let address = listener.local_addr()?;
-    let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{}", address.port())));
-    let ((store, writer), (advertised, lan)) = Box::pin(open(&config, address, &dir)).await?;
     let credentials = store.identity().node_credentials;
     let mut settings = config.http_settings(&advertised, credentials.is_some(), admin_key(&dir, &store.identity()));
     log_access(&config, &settings);
@@ -320,20 +321,32 @@ fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> R
     segment.and_then(Lan::open).map_err(|error| StartError::Lan(address, error))
 }
 
+/// The sockets of a node, and the address under which others find them.
+struct Sockets {
+    listener: TcpListener,
+    advertised: Advertised,
+    lan: Option<Lan>,
+}
+
 /// Opens the data folder and the network.
-async fn open(config: &NodeConfig, listening: SocketAddr, dir: &Path) -> Result<((Store, Writer), (Advertised, Option<Lan>)), StartError> {
-    let network = async |store: Option<&Store>| {
-        let advertised = address::advertised(config, listening, store).await?;
+async fn open(config: &NodeConfig, listener: TcpListener, dir: &Path) -> Result<((Store, Writer), Sockets), StartError> {
+    let network = async |listener, store: Option<&Store>| {
+        let contacts = Contacts::of(config, store)?;
+        let listener = contacts.listener(config, listener).await?;
+        let listening = listener.local_addr()?;
+        let advertised = address::advertised(config, listening, contacts).await?;
         let lan = config.lan.map(|lan| open_lan(lan, listening, &advertised.url)).transpose()?;
-        Ok::<_, StartError>((advertised, lan))
+        Ok::<_, StartError>(Sockets { listener, advertised, lan })
     };
-    // The network comes first, so that a failed start leaves the folder unchanged, unless the members in the folder are
-    // needed to choose an address.
-    let needs_members = config.advertise.is_none() && listening.ip().is_unspecified() && !Store::is_new(dir);
-    let early = if needs_members { None } else { Some(network(None).await?) };
+    // The network comes first, so that a failed start creates no folder. The addresses of a node that has a folder
+    // depend on the members in it.
+    if Store::is_new(dir) {
+        let sockets = network(listener, None).await?;
+        return Ok((enrolment::open(config, dir).await?, sockets));
+    }
     let opened = enrolment::open(config, dir).await?;
-    let network = if let Some(early) = early { early } else { network(Some(&opened.0)).await? };
-    Ok((opened, network))
+    let sockets = network(listener, Some(&opened.0)).await?;
+    Ok((opened, sockets))
 }
 
 /// Logs who can use the node.
@@ -348,7 +361,7 @@ fn log_access(config: &NodeConfig, settings: &Settings) {
     }
     if settings.is_exposed {
         tracing::warn!(
-            address = %config.listen,
+            address = %config.listen.unwrap_or(LISTEN),
             "this node is open: anybody who can reach it can read, write and delete everything; see \"Root key\" in `gossip-cdn node --help`"
         );
     }
@@ -513,7 +526,7 @@ mod tests {
     }
 
     async fn node(dir: &Path) -> RunningNode {
-        let listen = SocketAddr::from(([127, 0, 0, 1], 0));
+        let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let config = NodeConfig { listen, data: Some(dir.to_owned()), bootstrap: vec![], workers: Some(1), ..NodeConfig::default() };
         start(config).await.unwrap()
     }

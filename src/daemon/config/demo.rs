@@ -49,8 +49,8 @@ impl DemoConfig {
     pub fn nodes(&self, bootstrap: SocketAddr) -> impl Iterator<Item = NodeConfig> + '_ {
         let ignored = KeyVariables::read().names();
         (1..=self.nodes).map(move |number| NodeConfig {
+            listen: Some(self.listen(number)),
             name: format!("node-{number}"),
-            listen: self.listen(number),
             data: Some(self.data.join(format!("node-{number}"))),
             bootstrap: vec![format!("http://{bootstrap}")],
             bootstrap_unsaid: false,
@@ -84,10 +84,10 @@ mod tests {
     fn a_demo_has_its_ports_in_a_row() {
         let demo = |base_port| DemoConfig { nodes: 2, base_port, data: "d".into(), log_format: LogFormat::Pretty, log: "warn".into() };
         let nodes: Vec<_> = demo(7700).nodes(([127, 0, 0, 1], 7700).into()).collect();
-        assert_eq!(nodes.iter().map(|node| node.listen.port()).collect::<Vec<_>>(), [7701, 7702]);
+        assert_eq!(nodes.iter().map(|node| node.listen.unwrap().port()).collect::<Vec<_>>(), [7701, 7702]);
         assert_eq!(nodes[1].data.as_deref(), Some(Path::new("d/node-2")));
         assert_eq!(nodes[0].bootstrap, [BOOTSTRAP]);
         assert!(demo(7700).check().is_ok() && demo(65_534).check().is_err());
-        assert!(demo(0).nodes(([127, 0, 0, 1], 1).into()).all(|node| node.listen.port() == 0));
+        assert!(demo(0).nodes(([127, 0, 0, 1], 1).into()).all(|node| node.listen.unwrap().port() == 0));
     }
 }

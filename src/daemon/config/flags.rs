@@ -31,7 +31,8 @@ pub struct NodeArgs {
     #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_NAME")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) name: Option<String>,
-    /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701]
+    /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701, or 0.0.0.0:7701 in a closed
+    /// network that has a member on another machine]
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen)]
     pub(super) listen: Option<SocketAddr>,
     /// Data folder; created if it is missing [default: ./gossip-cdn-data/node-<port>]
