@@ -108,8 +108,9 @@ pub enum ClientCommand {
     Invite(owners::InviteArgs),
     /// Permanently expel nodes, or a guest owner and all its nodes, from a closed network
     ///
-    /// An expelled node knows its owner's secrets. So expelling one of your own nodes invalidates all your issued keys,
-    /// and you must then change the root key on all remaining nodes.
+    /// Use it for a stolen machine; for a broken one, use `forget`. An expelled node knows its owner's secrets. So
+    /// expelling one of your own nodes invalidates all your issued keys, and you must change the root key on all
+    /// remaining nodes. The command lists these keys, and asks for confirmation.
     #[command(after_help = "Example: gossip-cdn expel 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Expel(owners::ExpelArgs),
     /// Issue, list and revoke access keys, and back up the owner key

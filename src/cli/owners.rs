@@ -7,13 +7,19 @@ use std::str::FromStr;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
-use super::error::Tally;
-use super::screen::{Screen, entries, text_of};
+use super::error::{CommandError, Tally};
+use super::screen::{Screen, entries, table, text_of};
+use super::shares::is_local;
 use super::{Connection, Outcome};
+
+/// The reminder for a node that alone has its owner's key.
+pub(crate) const BACK_UP: &str = "only this node has the owner key, without which no node can ever join again; unless you have a backup, \
+                                  run `(umask 077; gossip-cdn key backup > owner.key)` and keep that file on another machine";
 
 /// Arguments of `invite`.
 #[derive(Debug, Args)]
@@ -41,6 +47,9 @@ pub struct ExpelArgs {
     /// Node ids or guest names, as shown by `gossip-cdn members`
     #[arg(required = true, value_name = "ID|OWNER")]
     expelled: Vec<Expelled>,
+    /// Do not ask for confirmation; required if standard input is not a terminal
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -49,6 +58,21 @@ pub struct ExpelArgs {
 enum Expelled {
     Node(NodeId),
     Guest(String),
+}
+
+impl Expelled {
+    /// The members that are meant; an error if there are none.
+    fn nodes<'a>(&self, known: &'a Value) -> Result<Vec<&'a Value>, CommandError> {
+        let (field, value) = match self {
+            Self::Node(id) => ("id", id.to_string()),
+            Self::Guest(name) => ("owner", name.clone()),
+        };
+        let nodes = Vec::from_iter(entries(known, "members").filter(|member| member[field] == value));
+        if nodes.is_empty() {
+            return Err(CommandError::NotFound(format!("no member has the {field} {value}; see `gossip-cdn members`")));
+        }
+        Ok(nodes)
+    }
 }
 
 impl FromStr for Expelled {
@@ -75,37 +99,70 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
-    let answer = connection.admin().await?.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
-    screen.line(&format!("gossip-cdn node --join {}", text_of(&answer, "invitation")))?;
+    let client = connection.admin().await?;
+    let known: Value = client.json("/members").await?;
+    let answer = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    let invitation = text_of(&answer, "invitation");
+    screen.line(&format!("gossip-cdn node --join {invitation}"))?;
     screen.note(&format!(
-        "Run this command on {place} before {}, adding --listen and --data. A node that has joined stays a member until \
+        "Run this command on {place} before {}; --data chooses the data folder. A node that has joined stays a member until \
          you expel it. Anyone who has the invitation can join, so send it over a private channel.",
         text_of(&answer, "until")
     ));
+    if invitation.parse().is_ok_and(|parsed: Invitation| parsed.entrances.iter().all(|entrance| is_local(&entrance.address))) {
+        screen.note(
+            "This invitation works only on this node's machine, because the node advertises a loopback address. For other \
+             machines, restart the node with --listen 0.0.0.0:7701, and create a new invitation.",
+        );
+    }
+    if key_holders(&known) == 1 {
+        screen.note(BACK_UP);
+    }
     Ok(Tally::default())
 }
 
-pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
-    let client = arguments.connection.admin().await?;
-    for expelled in &arguments.expelled {
-        let (path, done) = match expelled {
-            Expelled::Node(id) => (
-                format!("/members/{id}/expel"),
-                format!(
-                    "{id} is expelled. Its invitation and the shared links that it signed are revoked, but it still has its copies of \
-                     blobs. If it was one of your own nodes, it knows your secrets:\n\
-                     - All your issued keys are now invalid. Replace them with `gossip-cdn key create`.\n\
-                     - A root key still works. If your nodes have one, change it on all of them now, and restart them."
-                ),
-            ),
+/// The node's own entry in its list of members.
+pub(crate) fn own_entry(known: &Value) -> Option<&Value> {
+    entries(known, "members").find(|member| member["self"] == true)
+}
+
+/// Whether a member has been neither forgotten nor expelled.
+pub(crate) fn is_current(member: &Value) -> bool {
+    member["state"] != "forgotten" && member["state"] != "expelled"
+}
+
+/// Whether a member has the same owner as the node that lists it.
+fn is_own(known: &Value, member: &Value) -> bool {
+    own_entry(known).is_some_and(|own| own["owner_number"] == member["owner_number"])
+}
+
+/// How many members have the key of the node's owner.
+pub(crate) fn key_holders(known: &Value) -> usize {
+    entries(known, "members").filter(|member| member["has_owner_key"] == true && is_current(member) && is_own(known, member)).count()
+}
+
+pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection }: ExpelArgs) -> Outcome {
+    let client = connection.admin().await?;
+    let known: Value = client.json("/members").await?;
+    let mut nodes = Vec::new();
+    for target in &expelled {
+        nodes.extend(target.nodes(&known)?);
+    }
+    let keys: Value = client.json("/-/keys").await?;
+    let ends_keys = nodes.iter().any(|node| is_own(&known, node) && node["state"] != "expelled");
+    screen.note(&consequences(&nodes, ends_keys.then_some(&keys)));
+    if !yes && !screen.confirm("Expel?") {
+        return Err(CommandError::Usage("nothing was changed. To expel, run this command again with --yes".into()));
+    }
+    for target in &expelled {
+        let (path, done) = match target {
+            Expelled::Node(id) => (format!("/members/{id}/expel"), format!("{id} is expelled.")),
             Expelled::Guest(name) => {
-                let members: Value = client.json("/members").await?;
-                let its = entries(&members, "members").filter(|member| member["owner"] == **name);
-                let patterns: BTreeSet<String> = its.map(|member| format!(" -e {}", text_of(member, "owner_number"))).collect();
+                let numbers: BTreeSet<_> = target.nodes(&known)?.into_iter().map(|node| text_of(node, "owner_number")).collect();
                 let done = format!(
-                    "All nodes of {name} are expelled. They still have their copies of blobs. The blobs of {name} \
-                     remain until you delete them; `gossip-cdn ls --all | grep{}` lists them.",
-                    String::from_iter(patterns)
+                    "All nodes of {name} are expelled. The blobs of {name} remain until you delete them; `gossip-cdn ls --all | grep \
+                     -e {}` lists them.",
+                    Vec::from_iter(numbers).join(" -e ")
                 );
                 (format!("/owners/{name}/expel"), done)
             }
@@ -113,7 +170,36 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
         client.success(client.write(Method::POST, &path).send()).await?;
         screen.note(&done);
     }
+    if ends_keys {
+        screen.note(
+            "All your issued keys are now invalid. Replace them with `gossip-cdn key create`. A root key still works: if the \
+             expelled node had it, and your other nodes still have the same one, change it on all of them now, and restart them.",
+        );
+    }
     Ok(Tally::default())
+}
+
+/// What the expulsion of these nodes does. `keys` are the issued keys, if it invalidates them.
+fn consequences(nodes: &[&Value], keys: Option<&Value>) -> String {
+    let row = |value: &Value, fields: [&str; 2]| [String::new()].into_iter().chain(fields.map(|field| text_of(value, field))).collect();
+    let mut text = format!(
+        "these nodes will be expelled for good. Their invitations and the shared links that they signed will stop working, but \
+         their disks are not erased:\n{}",
+        table(&Vec::from_iter(nodes.iter().map(|node| row(node, ["id", "address"]))))
+    );
+    if let Some(keys) = keys {
+        let valid = Vec::from_iter(entries(keys, "keys").filter(|key| key["state"] == "valid").map(|key| row(key, ["id", "name"])));
+        if !valid.is_empty() {
+            text += &format!("Your nodes know the secrets of your access keys, so these keys will stop working:\n{}", table(&valid));
+        }
+        text += "If a machine is broken and not stolen, use `gossip-cdn forget ID` instead, which leaves keys and links valid.\n";
+    } else {
+        text += "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
+    }
+    if nodes.iter().any(|node| node["has_owner_key"] == true) {
+        text += "A node here has its owner's key, with which a thief can invite new nodes of that owner: see docs/security.md.\n";
+    }
+    text.trim_end().to_owned()
 }
 
 pub(crate) async fn back_up(screen: &Screen, connection: Connection) -> Outcome {

@@ -46,6 +46,14 @@ impl Screen {
         self.aside(|| writeln!(io::stderr(), "gossip-cdn: {text}").ok());
     }
 
+    /// Asks a question, and returns whether the user has agreed. Without a terminal, nobody is asked. Blocks.
+    pub(crate) fn confirm(&self, question: &str) -> bool {
+        let mut answer = String::new();
+        io::stdin().is_terminal()
+            && self.aside(|| write!(io::stderr(), "{question} [y/N] ").and_then(|()| io::stdin().read_line(&mut answer))).is_ok()
+            && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+    }
+
     /// A bar of `total` bytes, or a spinner if the total is unknown; invisible without a terminal.
     pub(crate) fn bar(&self, name: &str, total: Option<u64>) -> ProgressBar {
         let Some(bars) = &self.bars else { return ProgressBar::hidden() };

@@ -100,7 +100,7 @@ fn for_others(link: String, advertised: &str) -> String {
 }
 
 /// Whether the host of a URL means nothing to other machines.
-fn is_local(url: &str) -> bool {
+pub(crate) fn is_local(url: &str) -> bool {
     let url: Uri = url.parse().unwrap_or_default();
     let host = url.host().unwrap_or("localhost").trim_matches(['[', ']']);
     host.rsplit('.').next() == Some("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())

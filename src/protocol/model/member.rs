@@ -163,6 +163,11 @@ impl Member {
         self.charter().is_some_and(|charter| charter.guest.votes)
     }
 
+    /// Whether it has the key of its owner, and so needed no invitation.
+    pub fn has_owner_key(&self) -> bool {
+        self.proof.as_ref().is_some_and(|proof| proof.admission.terms.uses == 0)
+    }
+
     /// What shows that it is out of its closed network.
     pub fn expulsion(&self) -> Option<Expulsion> {
         self.proof.as_ref()?.expulsion

@@ -1,7 +1,7 @@
 //! Tests that a closed network admits nodes with an invitation and refuses all others.
 
 use gossip_cdn_cluster::voice::Voice;
-use gossip_cdn_cluster::{Node, alive, eventually, node_command, send};
+use gossip_cdn_cluster::{Node, alive, eventually, key_id, node_command, send};
 use gossip_cdn_protocol::wire::VERSION;
 use serde_json::json;
 
@@ -108,7 +108,11 @@ fn an_expelled_node_is_out_for_good() {
     let printed = run(&founder, &["invite", "--nodes", "3"]);
     let (kept, mut out) = (join(&printed), join(&printed));
     eventually("all know each other", || [&founder, &kept, &out].iter().all(|node| alive(node) == 3));
-    let said = crate::commands::cli::run(&founder.server.url, &["expel", out.id()]).expect(0).said;
+    let key = founder.issue_with(&json!({"name": "shop", "may": ["read"]}));
+    let asked = crate::commands::cli::run(&founder.server.url, &["expel", out.id()]).expect(2).said;
+    assert!([key_id(&key), "shop", &out.server.url, "forget", "--yes"].iter().all(|part| asked.contains(part)), "{asked}");
+    assert_eq!((founder.ask(&key, "GET", "/blobs").status, alive(&founder)), (200, 3));
+    let said = crate::commands::cli::run(&founder.server.url, &["expel", out.id(), "--yes"]).expect(0).said;
     assert!(said.contains("issued keys are now invalid") && said.contains("root key"), "{said}");
     eventually("the other member knows", || states(&kept) == ["alive", "alive", "expelled"]);
     out.server.kill();

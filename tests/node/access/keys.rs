@@ -137,7 +137,7 @@ fn an_expulsion_ends_all_issued_keys_and_the_links_that_the_expelled_node_has_si
     let blob = kept.upload("a.txt", b"a");
     let [of_founder, of_out] = [&founder, &out].map(|node| share_blob(node, &node.admin_key(), &blob));
     assert_eq!(kept.get(&of_out).text(), "a");
-    run(&founder, &["expel", out.id()]);
+    run(&founder, &["expel", out.id(), "--yes"]);
     eventually("the keys have ended", || keys.iter().all(|key| upload(key).contains("knew its secret was expelled")));
     assert!(kept.get(&of_out).problem(403).contains("revoked"));
     assert_eq!(kept.get(&of_founder).text(), "a");
@@ -185,7 +185,7 @@ fn nothing_of_one_owner_holds_at_the_node_of_another() {
         let link = share_blob(issuer, &issuer.admin_key(), &issuer.upload("a.txt", b"a"));
         assert!(other.get(&link).problem(403).contains("another server"));
     }
-    run(&founder, &["expel", "ada"]);
+    run(&founder, &["expel", "ada", "--yes"]);
     assert!(founder.ask(&key, "GET", "/blobs").text().contains("a.txt"), "the guest never knew the secret");
 }
 

@@ -28,7 +28,7 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
     eventually("her message is delivered", || run(&founder, &["history"]).contains("hello"));
     assert_eq!(voters(&founder), 1);
 
-    run(&founder, &["expel", "ada"]);
+    run(&founder, &["expel", "ada", "--yes"]);
     let late = join(&printed);
     assert_eq!(states(&founder), ["alive", "expelled", "expelled"]);
     let knows = |node: &Node| node.status()["refused"].as_str().is_some_and(|why| why.contains("expelled"));
@@ -64,6 +64,6 @@ fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_th
     drop(founder);
     let again = Node::start(&["--join", key.trim()]);
     eventually("the blob is back", || again.read(&blob).body == b"precious");
-    run(&again, &["expel", &lost]);
+    run(&again, &["expel", &lost, "--yes"]);
     eventually("the guest knows", || states(&ada) == ["alive", "alive", "expelled"]);
 }
