@@ -7,7 +7,6 @@ mod consensus;
 mod data;
 mod members;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use awc::http::header;
@@ -125,7 +124,13 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     findings.extend(status.ok().and_then(damaged_records));
     findings.extend(status.ok().and_then(rebuilt_indexes));
     findings.extend(object_store(&placement["object_store"]));
-    findings.extend([members(status, known.as_ref()), consensus::history(status, known.as_ref())]);
+    if let Some(finding) = status.ok().zip(known.as_ref().ok()).and_then(|(status, known)| members::exclusion(status, known)) {
+        // To such a node the voters seem to be lost, and the advice to recover or to create a history would do harm.
+        findings.push(finding);
+    } else {
+        findings.extend(members::check(status, known.as_ref()));
+        findings.push(consensus::history(status, known.as_ref()));
+    }
     findings.extend(bootstraps(status));
     findings.extend([consensus::two_voters, exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
     findings
@@ -312,52 +317,6 @@ fn disk(status: Result<&Value, &CommandError>) -> Finding {
     }
 }
 
-fn members(status: Result<&Value, &CommandError>, found: Result<&Value, &CommandError>) -> Finding {
-    let remedy = "see `gossip-cdn members`; check that the nodes are running and reachable at the addresses they advertise \
-                  (--advertise); use `gossip-cdn forget ID` for nodes that are permanently gone";
-    let found = match found {
-        Ok(found) => found,
-        Err(error) => return Finding::fault("members", error.to_string(), remedy),
-    };
-    if let Some(why) = status.ok().and_then(|status| status["refused"].as_str()) {
-        let remedy = "data written to this node is not replicated. To rejoin a closed network, restart the node with --join and a new \
-                      invitation; if it was expelled, also give it an empty data folder";
-        return Finding::fault("members", format!("other nodes reject this node's requests: {why}"), remedy);
-    }
-    let count = |state: &str| entries(found, "members").filter(|member| member["state"] == state).count();
-    let detail = format!("{} alive, {} suspect, {} dead, {} left", count("alive"), count("suspect"), count("dead"), count("left"));
-    let overbooked = entries(found, "members").filter(|member| member["overbooked"] == true);
-    let overbooked: Vec<&str> = overbooked.filter_map(|member| member["id"].as_str()).collect();
-    if !overbooked.is_empty() {
-        let detail =
-            format!("{detail}; these nodes joined with an invitation that was used more often than allowed: {}", overbooked.join(", "));
-        Finding::warning("members", detail, "if you do not recognise one of these nodes, remove it with `gossip-cdn expel ID`")
-    } else if let Some(address) = shared_address(found) {
-        let remedy = "give each node its own address with --advertise: only one node is reachable at a shared address";
-        Finding::warning("members", format!("{detail}: several nodes advertise {address}"), remedy)
-    } else if count("suspect") + count("dead") > 0 {
-        Finding::warning("members", detail, remedy)
-    } else if count("alive") + count("left") < 2 {
-        let is_closed = status.is_ok_and(|status| status["closed"] == true);
-        let open = "data is not replicated: start a second node with the same --bootstrap and --cluster";
-        let remedy = if is_closed {
-            "data is not replicated: to add a node, run `gossip-cdn invite` on the node that created the network"
-        } else {
-            open
-        };
-        Finding::warning("members", format!("{detail}: the node has no peers"), remedy)
-    } else {
-        Finding::fine("members", detail)
-    }
-}
-
-/// An address that several living nodes advertise. A dead one may have had it before.
-fn shared_address(found: &Value) -> Option<&str> {
-    let lives = |member: &&Value| member["state"] == "alive" || member["state"] == "suspect";
-    let mut seen = BTreeSet::new();
-    entries(found, "members").filter(lives).filter_map(|member| member["address"].as_str()).find(|address| !seen.insert(*address))
-}
-
 /// Whether the node is registered at its bootstrap nodes.
 fn bootstraps(status: Result<&Value, &CommandError>) -> Vec<Finding> {
     let Some(known) = status.ok().and_then(|status| status["bootstraps"].as_object()) else {
@@ -434,24 +393,11 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_advertise_one_address_are_told() {
-        let judged = |states: [&str; 3]| {
-            let member = |(state, address)| json!({"state": state, "address": address});
-            let known: Vec<Value> = states.into_iter().zip(["http://a", "http://b", "http://b"]).map(member).collect();
-            members(Ok(&json!({})), Ok(&json!({"members": known}))).detail
-        };
-        assert!(judged(["alive"; 3]).ends_with("several nodes advertise http://b"));
-        assert!(!judged(["alive", "dead", "alive"]).contains("advertise"));
-    }
-
-    #[test]
     fn every_fault_has_a_remedy() {
         let error = CommandError::Failed("x".into());
-        let mut findings = vec![
-            version(Err(&error)),
-            members(Err(&error), Err(&error)),
-            members(Ok(&json!({"refused": "it was expelled"})), Ok(&json!({"members": []}))),
-        ];
+        let mut findings = vec![version(Err(&error))];
+        findings.extend(members::check(Err(&error), Err(&error)));
+        findings.extend(members::exclusion(&json!({"refused": "it was expelled"}), &json!({"members": []})));
         findings.push(version(Ok(&json!({"version": "0.0.0"}))));
         for finding in &findings {
             assert!(finding.remedy.is_some(), "{finding:?}");

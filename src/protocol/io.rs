@@ -412,6 +412,11 @@ pub struct Status {
     pub local_health: u32,
     /// Why other nodes do not listen to this one, as the last of them said; `None` once one has answered.
     pub refused: Option<String>,
+    /// The addresses that have recently refused this node, and why. The rest of the network may accept it.
+    pub refusals: BTreeMap<String, String>,
+    /// The addresses that members of another closed network have claimed in recent calls, while this node was the only
+    /// node of a network that it founded. They cannot be verified.
+    pub foreign_callers: Vec<String>,
     /// Its bootstrap nodes, and whether the last registration there succeeded; `None` before the first one ended.
     pub bootstraps: BTreeMap<String, Option<bool>>,
     /// Counters since the start.
@@ -603,6 +608,8 @@ pub enum Event {
     NoHolder(ContentHash),
     /// The node at that address refuses to exchange members, for that reason.
     NotTaken(String, String),
+    /// A member of another closed network, which claims that address, has called this lone founder.
+    ForeignCaller(String),
     /// This node was expelled from its closed network.
     Expelled,
     /// The address of the first node answered with the id of the second.

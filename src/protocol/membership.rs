@@ -25,6 +25,7 @@ pub(crate) mod allowance;
 pub(crate) mod contacts;
 pub mod duplicates;
 pub(crate) mod health;
+pub(crate) mod incidents;
 pub mod lan;
 #[cfg(test)]
 mod laws;

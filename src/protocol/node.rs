@@ -48,6 +48,7 @@ use crate::membership::Membership;
 use crate::membership::allowance::Allowances;
 use crate::membership::contacts::Contacts;
 use crate::membership::duplicates::Uniqueness;
+use crate::membership::incidents::Incidents;
 use crate::membership::lan::Lan;
 use crate::membership::probing::Probes;
 use crate::model::admission::{Credentials, Expulsion};
@@ -277,6 +278,10 @@ pub struct Node<S> {
     next_proof: Instant,
     /// Why another node refused to exchange members; `None` once one has answered.
     refused: Option<String>,
+    /// Why the nodes at single addresses refuse that.
+    refusals: Incidents<String>,
+    /// Members of another closed network that have called this node while it was the only node of its own.
+    foreign_callers: Incidents<()>,
     /// Clients no longer wait for other nodes.
     concluding: bool,
     leaving: bool,
@@ -365,6 +370,8 @@ impl<S: Store> Node<S> {
             expelling: vec![],
             next_proof: now.instant,
             refused: None,
+            refusals: Incidents::default(),
+            foreign_callers: Incidents::default(),
             concluding: false,
             leaving: false,
             stopped: None,

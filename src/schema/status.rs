@@ -22,6 +22,13 @@ pub struct StatusResponse {
     pub exposed: bool,
     /// The most recent reason that another node gave for rejecting this node, or null if this node is accepted.
     pub refused: Option<String>,
+    /// The addresses that have rejected this node in the last two minutes, with their reasons.
+    pub refusals: BTreeMap<String, String>,
+    /// The addresses of members of another closed network that have called in the last two minutes, while this node was
+    /// alone in a network that it created. This node may have lost its data folder. The addresses are not verified.
+    pub foreign_callers: Vec<String>,
+    /// The addresses of the members that this node's invitation named.
+    pub entrances: Vec<String>,
     /// The node's software version.
     pub version: &'static str,
     /// The node's incarnation number. It increases when the node restarts or refutes a report that it has failed.

@@ -14,6 +14,7 @@ mod pools;
 mod public;
 mod public_invitation;
 mod quotas;
+mod rejoining;
 mod root_key;
 pub(crate) mod shared_links;
 mod strangers;

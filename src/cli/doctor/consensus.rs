@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::Finding;
 use crate::error::CommandError;
+use crate::owners::is_current;
 use crate::screen::entries;
 
 const CHECK: &str = "consensus";
@@ -48,7 +49,7 @@ pub(super) fn two_voters(status: &Value) -> Option<Finding> {
 
 fn without_history(detail: &str, members: &Value) -> Finding {
     let detail = format!("{detail}: the node belongs to no history");
-    let is_member = |member: &&Value| member["state"] != "forgotten" && member["state"] != "expelled";
+    let is_member = |member: &&Value| is_current(member);
     if entries(members, "members").filter(is_member).count() > SELF_FOUNDING {
         let remedy = "strong buckets and conditional writes fail, and messages stay pending. A new node joins the history of the others \
             within seconds; if no node has one, run `gossip-cdn recover` on one node";

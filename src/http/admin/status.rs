@@ -123,12 +123,16 @@ pub(crate) async fn status(
     let told = service.driver.status().await?;
     let usage = service.store.usage();
     let misbehaviour = misbehaviour(&state, &told);
+    let entrances = service.store.identity().node_credentials.into_iter().flat_map(|credentials| credentials.entrances);
     let answer = StatusResponse {
         id: told.id.to_string(),
         name: service.settings.name.clone(),
         address: service.settings.address.clone(),
         cluster: told.cluster,
         refused: told.refused,
+        refusals: told.refusals,
+        foreign_callers: told.foreign_callers,
+        entrances: entrances.map(|entrance| entrance.address).collect(),
         closed: service.store.identity().node_credentials.is_some(),
         exposed: service.settings.is_exposed,
         version: env!("CARGO_PKG_VERSION"),

@@ -171,6 +171,8 @@ impl<S: Store> Node<S> {
             live_members: self.membership.met_count() + 1,
             local_health: self.membership.timeout_multiplier(),
             refused: if self.expelled.is_some() { Some(NotAdmitted::Expelled.to_string()) } else { self.refused.clone() },
+            refusals: self.refusals.recent(now.instant).map(|(address, why)| (address.clone(), why.clone())).collect(),
+            foreign_callers: self.foreign_callers.recent(now.instant).map(|(address, ())| address.clone()).collect(),
             bootstraps: self.contacts.registrations(),
             counters: self.counters,
             history: self.history_status(now),

@@ -172,7 +172,12 @@ impl<S: Store> Node<S> {
         }
         let Some(call) = call else {
             if let Err(CallError::Refused(why)) = result {
-                self.on_refused(address.to_owned(), why, out);
+                // Any node may have answered. If the address is a member's, only a call that expects the member's key
+                // shows whether the network refuses this node.
+                if self.membership.others().all(|(member, _)| member.address != address) {
+                    self.refused = Some(why.clone());
+                }
+                self.on_refused(now, address.to_owned(), why, out);
             }
             return;
         };
@@ -183,9 +188,19 @@ impl<S: Store> Node<S> {
     }
 
     /// The node at that address does not exchange members with this one.
-    pub(super) fn on_refused(&mut self, address: String, why: String, out: &mut Outbox) {
-        self.refused = Some(why.clone());
+    pub(super) fn on_refused(&mut self, now: Now, address: String, why: String, out: &mut Outbox) {
+        self.refusals.note(&address, why.clone(), now.instant);
         out.push(Output::Event(Event::NotTaken(address, why)));
+    }
+
+    /// A member has answered, so neither the network nor the node at its address refuses this one.
+    pub(super) fn clear_refusals(&mut self, by: NodeId) {
+        self.refused = None;
+        if !self.refusals.is_empty()
+            && let Some(member) = self.membership.member(by)
+        {
+            self.refusals.clear(&member.address);
+        }
     }
 
     pub(super) fn on_joined(&mut self, now: Now, call: OwnCall, result: Result<Introduction, CallError>, out: &mut Outbox) {

@@ -164,6 +164,8 @@ impl<S: Store> Node<S> {
             let heard = self.hears(now, request);
             if heard == Err(NotAdmitted::Expelled) {
                 self.tell_expelled(now, request.sender);
+            } else if heard == Err(NotAdmitted::Uninvited) {
+                self.on_uninvited(now, &request.body, out);
             }
             return Ok(heard?);
         };
@@ -181,7 +183,7 @@ impl<S: Store> Node<S> {
         let Some(purpose) = self.calls.remove(&call) else { return Ok(()) };
         match self.accept(now, &purpose, result, out) {
             Ok(envelope) => {
-                self.refused = None;
+                self.clear_refusals(envelope.sender);
                 self.heard(now, envelope.sender, envelope.incarnation, out);
                 // A node that was probed on a peer's behalf is not met yet: it answered at the address that the peer
                 // gave.
@@ -338,7 +340,8 @@ impl<S: Store> Node<S> {
             }
             Purpose::Admission(peer) => {
                 if let (CallError::Refused(why), Some(target)) = (error, self.membership.target(peer)) {
-                    self.on_refused(target.address, why, out);
+                    self.refused = Some(why.clone());
+                    self.on_refused(now, target.address, why, out);
                 }
             }
             Purpose::Exchange(_)

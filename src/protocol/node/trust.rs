@@ -92,6 +92,21 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// Notes a caller that shows an admission to another network, if this node is the only one of a network that it has
+    /// founded. It may have lost its data folder, and the caller may be a member of its former network. Anybody can
+    /// make such a call, so it is only reported.
+    pub(super) fn on_uninvited(&mut self, now: Now, request: &Request, out: &mut Outbox) {
+        let has_founded = self.credentials.as_ref().is_some_and(|credentials| credentials.node.entrances.is_empty());
+        if has_founded
+            && self.membership.others().next().is_none()
+            && let Request::Members(MembersRequest { members, .. }) = request
+            && let [Member { address, proof: Some(_), .. }] = &members[..]
+            && self.foreign_callers.note(address, (), now.instant)
+        {
+            out.push(Output::Event(Event::ForeignCaller(address.clone())));
+        }
+    }
+
     /// Whether an answer may come from this network: it names a member as its sender, or has a valid claim of its
     /// sender.
     pub(super) fn is_from_inside(&self, answer: &Envelope<Answer>) -> bool {

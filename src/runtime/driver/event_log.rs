@@ -76,7 +76,12 @@ fn log(event: &Event) {
             "the message history has forked: a member's ordered messages differ from this node's; run `gossip-cdn doctor` for advice"
         ),
         Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; checking whether it is down"),
-        Event::NotTaken(address, why) => tracing::warn!(address, "a peer rejects this node's requests: {why}"),
+        Event::NotTaken(address, why) => tracing::warn!(address, "the node at this address rejects this node's requests: {why}"),
+        Event::ForeignCaller(address) => tracing::error!(
+            address,
+            "this node has created a new network, but a member of another closed network expects one of its nodes here; if this \
+             node has lost its data folder, run `gossip-cdn doctor` for advice"
+        ),
         Event::Expelled => {
             tracing::error!(
                 "this node was expelled from its closed network: other nodes refuse its requests, and its data is no longer updated"

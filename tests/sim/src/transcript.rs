@@ -151,6 +151,7 @@ impl Transcript {
             Event::HistoriesApart(id, founding) => format!("{} belongs to a history of {}", self.node(*id), self.node(founding.founder)),
             Event::Silent(id) => format!("no heartbeat of {}", self.node(*id)),
             Event::NotTaken(address, why) => format!("{address} refuses it: {why}"),
+            Event::ForeignCaller(address) => format!("{address} calls from another network"),
             Event::Expelled => "it was expelled".to_owned(),
             Event::AddressTaken(old, new) => format!("{} answers for {}", self.node(*new), self.node(*old)),
         }

@@ -115,6 +115,7 @@ impl World {
             | Noted::NoHolder(_)
             | Noted::AddressTaken(..)
             | Noted::NotTaken(..)
+            | Noted::ForeignCaller(_)
             | Noted::Expelled
             | Noted::Silent(_) => {}
         }
