@@ -123,6 +123,11 @@ class Proxies(unittest.TestCase):
         self.check_lock()
         head = client(self.url).generate_presigned_url("head_object", {"Bucket": self.bucket, "Key": "key"})
         self.assertEqual(send("HEAD", head).status, 200)
+        at, metadata = {"Bucket": self.bucket, "Key": "described"}, {"user_id": "1", "app.version": "2"}
+        client(self.url).put_object(**at, Metadata=metadata)
+        returned = client(self.url).head_object(**at)["Metadata"]
+        # Caddy capitalises the names of headers.
+        self.assertEqual({name.lower(): value for name, value in returned.items()}, metadata)
         forged = [option for header in FORGED for option in ["-H", header]]
         status, link = curl(f"{self.url}/a.txt", "-u", ROOT, "-X", "PUT", "-d", "1", *forged)
         self.assertEqual((status, link.decode().split("/blobs/")[0]), (201, self.url))
