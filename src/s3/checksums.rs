@@ -63,6 +63,17 @@ impl Algorithm {
         }
     }
 
+    /// The type of a multipart upload's checksum: the requested one if S3 supports it, or else the default.
+    pub(super) fn multipart_kind(self, requested: Option<&str>) -> Result<&'static str, ApiError> {
+        let supported: &[&'static str] = match self {
+            Self::Crc32 | Self::Crc32c => &[COMPOSITE, FULL],
+            Self::Crc64 => &[FULL],
+            Self::Sha1 | Self::Sha256 => &[COMPOSITE],
+        };
+        let kind = supported.iter().copied().find(|kind| requested.is_none_or(|requested| requested.eq_ignore_ascii_case(kind)));
+        kind.ok_or_else(|| api_error!(InvalidRequest, "With this algorithm, the checksum type must be {}.", supported.join(" or ")))
+    }
+
     /// The algorithm of the checksum among those facts.
     pub(super) fn among(system_metadata: &Metadata) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| system_metadata.contains_key(algorithm.header()))

@@ -77,8 +77,8 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
     let parts = named.map(|named| {
         let (number, tag) = (named.part_number.unwrap_or_default(), named.e_tag.as_ref().map(dto::ETag::value));
         let part = stored.binary_search_by_key(&number, |part| part.number.into()).ok().map(|at| stored[at].clone());
-        let part = part.filter(|part| part.system_metadata.get(TAG).map(String::as_str) == tag);
-        part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or its ETag does not match."))
+        let part = part.filter(|part| part.system_metadata.get(TAG).map(String::as_str) == tag && has_checksums(part, named));
+        part.ok_or_else(|| api_error!(InvalidPart, "Part {number} was not uploaded, or its ETag or checksum does not match."))
     });
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
     let (_, others) = parts.split_last().ok_or_else(|| api_error!(MalformedXML, "The request must list at least one part."))?;
@@ -86,6 +86,13 @@ fn choose(named: &[dto::CompletedPart], stored: &[StoredPart]) -> Result<Vec<Sto
         Some(part) => Err(api_error!(EntityTooSmall, "Part {} is smaller than 5 MiB. Only the last part may be smaller.", part.number)),
         None => Ok(parts),
     }
+}
+
+/// Whether a part was uploaded with every checksum that the client lists for it.
+fn has_checksums(part: &StoredPart, named: &dto::CompletedPart) -> bool {
+    let listed = [&named.checksum_crc32, &named.checksum_crc32c, &named.checksum_crc64nvme, &named.checksum_sha1, &named.checksum_sha256];
+    let mut listed = Algorithm::ALL.into_iter().zip(listed).filter(|(_, sum)| sum.as_ref().is_some_and(|sum| !sum.is_empty()));
+    listed.all(|(algorithm, sum)| part.system_metadata.get(algorithm.header()) == sum.as_ref())
 }
 
 /// Makes one payload of the parts. The checksum in the plan is the expected one, or empty.

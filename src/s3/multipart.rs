@@ -8,7 +8,7 @@ use gossip_cdn_service::quota::Demand;
 use gossip_cdn_store::{Multipart, StoredPart};
 use s3s::{S3Response, dto};
 
-use super::checksums::{Algorithm, COMPOSITE, FULL, Intake, KIND, Metadata, with_checksum};
+use super::checksums::{Algorithm, Intake, KIND, Metadata, with_checksum};
 use super::errors::{ApiError, api_error};
 use super::write::{chunks, described, noted_tag};
 use super::{Answer, Call, list, read, timestamp};
@@ -20,8 +20,7 @@ pub(super) async fn create_multipart_upload(
     let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, checksum_type, .. } = input;
     let (mut object, media_type) = described(call, &bucket, &key).await?;
     if let Some(algorithm) = Algorithm::of(call)? {
-        let is_full = algorithm == Algorithm::Crc64 || call.header(KIND) == Some(FULL);
-        object.system_metadata.insert(KIND.to_owned(), if is_full { FULL } else { COMPOSITE }.to_owned());
+        object.system_metadata.insert(KIND.to_owned(), algorithm.multipart_kind(call.header(KIND))?.to_owned());
         object.system_metadata.insert(algorithm.header().to_owned(), String::new());
     }
     let id = call.service.multipart.begin(&call.principal(), call.client(), object, media_type, call.now()).await?;

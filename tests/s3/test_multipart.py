@@ -54,6 +54,16 @@ class Multipart(WithBucket):
         self.refused("NoSuchUpload", self.complete, parts=[two])
         self.assertEqual((self.keys(), self.folder.exists()), ([], False))
 
+    def test_listed_checksums_and_the_checksum_type_are_checked(self):
+        for algorithm, kind in [("SHA256", "FULL_OBJECT"), ("SHA1", "FULL_OBJECT"), ("CRC64NVME", "COMPOSITE")]:
+            self.refused("InvalidRequest", self.begin, ChecksumAlgorithm=algorithm, ChecksumType=kind)
+        self.begin(ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")
+        part = self.part(self.a, 1, b"hello")
+        for wrong in [{"ChecksumCRC32": "AAAAAA=="}, {"ChecksumCRC32C": "NhCmhg=="}]:
+            self.refused("InvalidPart", self.complete, parts=[{**part, **wrong}])
+        self.complete([{**part, "ChecksumCRC32": "NhCmhg=="}])
+        self.assertEqual(self.read(), b"hello")
+
     def test_a_part_that_fails_or_whose_client_vanishes_leaves_the_earlier_one(self):
         self.alone()
         self.begin()
