@@ -97,8 +97,11 @@ fn select(call: &Call, found: &Found, range: Option<dto::Range>, part: Option<i3
     object.iter().for_each(|object| caching::allow_if_public(call, object));
     let is_modified = is_modified(call, "", found)?;
     let kept = object.iter().flat_map(|object| &object.headers).map(|(name, value)| (name.as_str(), value));
+    let overrides = call.parameters.iter().filter_map(|(name, value)| Some((name.strip_prefix("response-")?, value)));
+    let overrides = overrides.filter(|(name, _)| *name == "content-type" || HEADERS.contains(name));
+    let all = kept.chain([("content-type", media_type)]).chain(overrides);
     // A 304 repeats only the caching headers (RFC 9110 section 15.4.5).
-    for (name, value) in kept.chain([("content-type", media_type)]).filter(|(name, _)| is_modified || CACHE_HEADERS.contains(name)) {
+    for (name, value) in all.filter(|(name, _)| is_modified || CACHE_HEADERS.contains(name)) {
         add(&mut headers, name, value);
     }
     if !is_modified {
@@ -149,12 +152,7 @@ pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answe
     let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = input;
     let found = find(call, &bucket, &key, version_id.as_deref()).await?;
     let select = |found: &Found| select(call, found, range, part_number).map(|(headers, range)| (range.start, (headers, range)));
-    let (_, (mut headers, range), opened) = call.service.read(found, select).await?;
-    // `s3s` sets the headers that the query overrides.
-    for (name, _) in &call.parameters {
-        let name = name.strip_prefix("response-").filter(|name| *name == "content-type" || HEADERS.contains(name));
-        name.map(|name| headers.remove(name));
-    }
+    let (_, (headers, range), opened) = call.service.read(found, select).await?;
     call.service.blobs.counts.downloaded_bytes.inc_by(range.end - range.start);
     let body = match opened.at_once(&range) {
         Some(bytes) => s3s::Body::from(bytes).into(),

@@ -6,6 +6,8 @@ import itertools
 import os
 import zlib
 
+from botocore.exceptions import ClientError
+
 from nodes import MIB, WithBucket, send, signed
 
 
@@ -19,6 +21,19 @@ class Objects(WithBucket):
             head = self.b.s3.head_object(Bucket=self.bucket, Key=key, ChecksumMode="ENABLED")
             self.assertEqual({name: head[name] for name in kept}, kept)
         self.assertEqual(self.b.s3.get_object(**self.at, ResponseContentType="a/b")["ContentType"], "a/b")
+
+    def test_get_and_head_override_the_same_headers(self):
+        self.a.s3.put_object(**self.at, ContentType="text/x-a", ContentLanguage="de", CacheControl="max-age=5")
+        self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        wanted = dict(ContentType="a/b", ContentLanguage="fr", CacheControl="max-age=9", ContentDisposition="inline")
+        overrides = {f"Response{name}": value for name, value in wanted.items()}
+        for read in [self.a.s3.get_object, self.a.s3.head_object]:
+            answer = read(**self.at, **overrides)
+            self.assertEqual({name: answer[name] for name in wanted}, wanted)
+            with self.assertRaisesRegex(ClientError, "304") as unchanged:
+                read(**self.at, **overrides, IfNoneMatch=answer["ETag"])
+            headers = unchanged.exception.response["ResponseMetadata"]["HTTPHeaders"]
+            self.assertEqual((headers["cache-control"], headers["vary"]), ("max-age=9", "Authorization, Origin"))
 
     def test_reads_obey_ranges_and_conditions(self):
         tag = self.a.s3.put_object(**self.at, Body=b"hello")["ETag"]
