@@ -14,7 +14,8 @@ pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: N
     // The boxes keep the future of all other requests small.
     if let Some(site) = http::Site::of(request.request()) {
         let answer = Box::pin(site.serve()).await;
-        return Ok(request.into_response(answer));
+        // `into_response` would drop the response's error, from which the error page is made.
+        return Ok(ServiceResponse::new(request.into_parts().0, answer));
     }
     if s3::is_s3(request.request()) {
         return Box::pin(s3::serve(request)).await;

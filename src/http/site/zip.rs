@@ -6,8 +6,10 @@
 //!    truncated archive for a complete one.
 //! 3. The archive is not a snapshot of the folder. Each file is looked up just before it is sent, and is left out if it
 //!    has been deleted. A file never mixes bytes of two versions.
+//! 4. Every file can be extracted, and only into the target folder: see [`entry_names`].
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::io::{self, Write};
 use std::pin::pin;
@@ -62,6 +64,30 @@ pub(crate) async fn answer(request: &HttpRequest, service: &Data<Service>, folde
     Ok(answer.streaming(stream::select(stream::poll_fn(move |waking| chunks.poll_recv(waking)).map(Ok), writing.filter_map(ready))))
 }
 
+/// The names of files in an archive. Keys allow what file systems do not, so some differ from their paths:
+///
+/// - An empty segment, a backslash and a colon become `_`, because they could lead out of the target folder.
+/// - A file gets a suffix such as `~1` if its name belongs to a folder (`docs` beside `docs/index.html`), or to another
+///   file.
+fn entry_names(paths: &[&str]) -> Vec<String> {
+    let safe = |segment: &str| if segment.is_empty() { "_".to_owned() } else { segment.replace(['\\', ':'], "_") };
+    let mut names = Vec::from_iter(paths.iter().map(|path| Vec::from_iter(path.split('/').map(safe)).join("/")));
+    let wanted = BTreeSet::from_iter(names.clone());
+    let has_children = |name: &str| {
+        let folder = format!("{name}/");
+        wanted.range::<String, _>(&folder..).next().is_some_and(|next| next.starts_with(&folder))
+    };
+    let (mut taken, mut suffix) = (BTreeSet::new(), 0);
+    for name in &mut names {
+        let original = name.clone();
+        while has_children(name) || *name != original && wanted.contains(name) || !taken.insert(name.clone()) {
+            suffix += 1;
+            *name = format!("{original}~{suffix}");
+        }
+    }
+    names
+}
+
 /// An archive on its way to a client.
 struct Archive {
     service: Data<Service>,
@@ -74,19 +100,19 @@ struct Archive {
 impl Archive {
     async fn write_files(&self, objects: &[ListedObject]) -> io::Result<()> {
         let mut zip = ZipArchiveWriter::new(self);
-        for object in objects.iter().filter(|object| !is_folder(&object.key)) {
-            self.write_file(&mut zip, &object.key).await?;
+        let keys = Vec::from_iter(objects.iter().map(|object| object.key.as_str()).filter(|key| !is_folder(key)));
+        let paths = Vec::from_iter(keys.iter().map(|key| key.strip_prefix(&self.folder.key).unwrap_or(key)));
+        for (key, name) in keys.into_iter().zip(entry_names(&paths)) {
+            self.write_file(&mut zip, key, name).await?;
         }
         zip.finish().map_err(io::Error::other)?;
         self.send().await
     }
 
-    async fn write_file(&self, zip: &mut ZipArchiveWriter<&Self>, key: &str) -> io::Result<()> {
+    async fn write_file(&self, zip: &mut ZipArchiveWriter<&Self>, key: &str, name: String) -> io::Result<()> {
         let failed = |error: Error| io::Error::other(error.describe().2);
         let blob = self.folder.with_key(key.to_owned()).id();
         let Some((Found { version, payload, .. }, opened)) = self.service.read_live(blob).await.map_err(failed)? else { return Ok(()) };
-        // On Windows these characters would lead out of the folder.
-        let name = key.strip_prefix(&self.folder.key).unwrap_or(key).replace(['\\', ':'], "_");
         let modified = UtcDateTime::from_unix((version.stamp.wall().min((self.service.wall)()).0 / 1000).cast_signed());
         let (entry, config) = zip.new_file(name).last_modified(modified).unix_permissions(0o100_644).start().map_err(io::Error::other)?;
         let (mut file, mut chunks) = (config.wrap(entry), pin!(opened.stream(0..payload.size)));

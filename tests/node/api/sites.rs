@@ -70,3 +70,26 @@ fn unzip_gets_the_files_of_a_folder_and_no_others() {
         assert!(std::fs::read(folder.path().join("out").join(name)).unwrap() == bytes, "{name}");
     }
 }
+
+#[test]
+fn unzip_gets_every_file_although_keys_clash_as_paths() {
+    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
+    let files = [("/a", "_/a"), ("a:b", "a_b"), ("a_b", "a_b~1"), ("docs", "docs~3"), ("docs/a", "docs/a"), ("docs~2", "docs~2")];
+    for (key, _) in files {
+        assert_eq!(node.put(&format!("/site/{key}"), key.as_bytes()).status, 201);
+    }
+    std::fs::write(folder.path().join("a.zip"), node.get("/site/?zip").body).unwrap();
+    assert!(Command::new("unzip").args(["-qn", "a.zip"]).current_dir(&folder).status().unwrap().success());
+    for (key, name) in files {
+        assert_eq!(std::fs::read_to_string(folder.path().join(name)).unwrap(), key);
+    }
+}
+
+#[test]
+fn a_browser_gets_a_page_for_a_missing_path_under_the_name_of_a_bucket() {
+    let node = Node::start(&["--host", "www.example.org=site"]);
+    node.put("/site/index.html", b"home");
+    let page = node.get_with("/missing", &[SITE, ("accept", "text/html")]);
+    assert_eq!((page.status, page.header("content-type")), (404, "text/html; charset=utf-8"));
+    node.get_with("/missing", &[SITE]).problem(404);
+}
