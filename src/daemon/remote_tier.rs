@@ -32,3 +32,62 @@ pub(super) async fn attach(config: Option<&RemoteTierConfig>, store: &Store, arb
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::io;
+    use std::ops::Range;
+    use std::sync::{Arc, Mutex};
+
+    use awc::body::{BodyStream, MessageBody};
+    use bytes::Bytes;
+    use gossip_cdn_store::RemoteTier;
+
+    use crate::config::NodeConfig;
+
+    #[derive(Default)]
+    struct MemoryTier(Mutex<BTreeMap<String, Bytes>>);
+
+    impl RemoteTier for MemoryTier {
+        fn size(&self, name: &str) -> io::Result<Option<u64>> {
+            Ok(self.0.lock().unwrap().get(name).map(|bytes| bytes.len() as u64))
+        }
+
+        fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+            Ok(self.0.lock().unwrap()[name].slice(usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap()))
+        }
+
+        fn write(&self, name: &str, size: u64, source: &dyn Fn(Range<u64>) -> io::Result<Bytes>) -> io::Result<()> {
+            source(0..size).map(|bytes| drop(self.0.lock().unwrap().insert(name.to_owned(), bytes)))
+        }
+
+        fn delete(&self, name: &str) -> io::Result<()> {
+            self.0.lock().unwrap().remove(name);
+            Ok(())
+        }
+    }
+
+    async fn put(node: &crate::RunningNode, body: impl MessageBody + 'static) -> u16 {
+        let request = awc::Client::builder().disable_timeout().finish().put(format!("http://{}/a.bin", node.address));
+        request.send_body(body).await.unwrap().status().as_u16()
+    }
+
+    #[actix_web::test]
+    async fn an_upload_waits_for_the_remote_tier_and_gets_507_only_if_no_room_will_come() {
+        let (dir, listen) = (tempfile::tempdir().unwrap(), Some(([127, 0, 0, 1], 0).into()));
+        let config = NodeConfig { listen, data: Some(dir.path().into()), bootstrap: vec![], space: Some(250_000), ..NodeConfig::default() };
+        let node = crate::start(config).await.unwrap();
+        let offloader = node.store.attach(Arc::new(MemoryTier::default())).await.unwrap();
+        let file = |byte: u8| Bytes::from(vec![byte; 150_000]);
+        assert_eq!(put(&node, file(1)).await, 201);
+        let of_unknown_length = BodyStream::new(futures_util::stream::iter([io::Result::Ok(file(2))]));
+        assert_eq!(put(&node, of_unknown_length).await, 503);
+        assert_eq!(put(&node, vec![0; 260_000]).await, 507);
+        actix_rt::spawn(offloader.run());
+        for byte in 3..7 {
+            assert_eq!(put(&node, file(byte)).await, 201);
+        }
+        node.stop().await;
+    }
+}

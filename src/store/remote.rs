@@ -197,6 +197,12 @@ impl Store {
         link.usable(self.identity().id).err().or_else(|| link.stuck.lock().clone())
     }
 
+    /// Whether that many bytes will fit on the disk once a working remote tier has received the payloads that wait.
+    pub fn expects_room_for(&self, bytes: u64) -> bool {
+        let Some(RemoteUsage { unsent_bytes, .. }) = self.usage().remote else { return false };
+        self.remote_error().is_none() && (unsent_bytes > bytes || self.room_for(bytes - unsent_bytes).unwrap_or(false))
+    }
+
     async fn change_remote(&self, change: RemoteChange) -> io::Result<()> {
         self.shared.queue.ask(|reply| Request::RemoteTier(change, reply)).await.map_err(io::Error::other)
     }

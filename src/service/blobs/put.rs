@@ -15,6 +15,7 @@
 //!    it is checked in one step with the write.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -38,6 +39,10 @@ const ROOM_STEP: u64 = 64 << 20;
 /// The core is asked for a place before more bytes than this are received. A guess: a smaller upload costs little if
 /// its write is refused.
 const UNASKED_MAX: u64 = 1 << 20;
+/// How often an upload checks whether the remote tier has made room, and the pause between two checks. Together they
+/// stay well below the timeouts of clients, which are usually a minute.
+const OFFLOAD_CHECKS: u32 = 100;
+const OFFLOAD_PAUSE: Duration = Duration::from_millis(100);
 
 /// A payload that is here but not published.
 #[derive(Debug)]
@@ -80,7 +85,7 @@ impl Blobs {
     /// Admits an upload of `bytes` bytes, as far as its length is known. The caller holds the permit until they are
     /// here.
     pub async fn admit(&self, client: Client, bytes: u64) -> Result<Permit, Error> {
-        self.check_room(bytes)?;
+        self.await_room(bytes).await?;
         if bytes > UNASKED_MAX {
             self.check_place(bytes).await?;
         }
@@ -97,6 +102,29 @@ impl Blobs {
         if self.store.room_for(bytes).map_err(Error::Disk)? { Ok(()) } else { Err(Error::DiskFull) }
     }
 
+    /// Checks the room. If the remote tier is about to free some, waits for that, because many clients cannot read a
+    /// refusal while they are still sending.
+    async fn await_room(&self, bytes: u64) -> Result<(), Error> {
+        for _ in 0..OFFLOAD_CHECKS {
+            match self.check_room(bytes) {
+                Err(Error::DiskFull) if self.store.expects_room_for(bytes) => tokio::time::sleep(OFFLOAD_PAUSE).await,
+                checked => return checked,
+            }
+        }
+        self.check_room(bytes).map_err(|error| self.unless_offloading(error, bytes))
+    }
+
+    /// A disk that the remote tier is about to empty makes a node busy, not full. Clients retry only in the first case.
+    fn unless_offloading(&self, error: Error, bytes: u64) -> Error {
+        if matches!(error, Error::DiskFull) && self.store.expects_room_for(bytes) {
+            return Error::Busy(
+                1,
+                "This node's disk is full of uploads that it is still copying to its object store; try again later.".into(),
+            );
+        }
+        error
+    }
+
     /// Receives one whole payload, without publishing it.
     pub async fn receive<E: From<Error>>(&self, mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<Stored, E> {
         let mut upload = self.store.upload();
@@ -109,10 +137,10 @@ impl Blobs {
             unlooked += length;
             if unlooked >= ROOM_STEP {
                 unlooked = 0;
-                self.check_room(0)?;
+                self.check_room(0).map_err(|error| self.unless_offloading(error, size))?;
                 self.check_place(size).await?;
             }
-            upload.write(chunk).await.map_err(Error::of_disk)?;
+            upload.write(chunk).await.map_err(|error| self.unless_offloading(Error::of_disk(error), size))?;
         }
         Ok(upload.finish().await.map_err(Error::of_disk)?)
     }
