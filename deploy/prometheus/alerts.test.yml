@@ -147,6 +147,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="GossipCdnMixedVersions"}', value: 1}
 
+  - name: a node that stays unready fires, and one that catches up does not
+    interval: 1m
+    input_series:
+      - {series: 'gossip_cdn_ready{job="gossip-cdn", instance="a"}', values: 0x30}
+      - {series: 'gossip_cdn_ready{job="gossip-cdn", instance="b"}', values: 0x20 1x9}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 29m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="GossipCdnNodeNotReady", instance="a"}', value: 1}
+
   - name: server errors fire, but not those of probes, peers or unsupported features
     interval: 1m
     input_series:

@@ -99,6 +99,14 @@ groups:
 
   - name: gossip-cdn-node
     rules:
+      - alert: GossipCdnNodeNotReady
+        expr: gossip_cdn_ready == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has not been ready for half an hour'
+          description: Its /readyz gives the reason. This is expected while you drain the node.
+
       # Status 501 is the answer to unsupported S3 features, and a node that is not ready answers 503 to its probes.
       - alert: GossipCdnRequestsFailing
         expr: >-

@@ -184,3 +184,12 @@ fn members_shows_the_name_the_version_the_zone_and_the_vote_even_of_a_node_that_
     second.server.terminate();
     eventually("it remembers the other", || shows(format!("{second_id} birch {second_url} left {version} barn no")));
 }
+
+#[test]
+fn the_metrics_show_whether_a_node_is_ready() {
+    let network = Network::placed(1, &[64 << 20, 64 << 20]);
+    let node = &network.nodes[1];
+    eventually("it is ready", || value(node, "ready") == 1);
+    run(node, &["drain"]);
+    assert_eq!((node.get("/readyz").status, value(node, "ready")), (503, 0));
+}

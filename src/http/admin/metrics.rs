@@ -16,6 +16,7 @@ use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::io::{HistoryStatus, MemberView, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::{MemberState, NodeId, Store as _, wire};
+use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::exposition::{self, Samples};
 use gossip_cdn_server::request::metrics::MAX_BUCKETS;
 use gossip_cdn_service::blobs::Counts;
@@ -28,7 +29,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::State;
 use crate::admin::members::{is_answering, zone_of};
-use crate::admin::status;
+use crate::admin::{readiness, status};
 use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;
 
@@ -38,6 +39,7 @@ use crate::errors::HttpError;
 pub(crate) async fn metrics(
     _may: MayReadMetrics,
     request: HttpRequest,
+    ready: Data<Ready>,
     service: Data<Service>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
@@ -45,6 +47,8 @@ pub(crate) async fn metrics(
     let placement = service.driver.placement().await?;
     let mut registry = Registry::with_prefix("gossip_cdn");
     identity(&mut registry, &service, &state, status.id, &placement);
+    let is_ready = readiness::check(&ready, &service, &state).await.is_ok();
+    register_gauges(&mut registry, &[("ready", "1 while /readyz reports that this node can serve requests", is_ready.into())]);
     state.requests.register(&mut registry);
     clients(&mut registry, &service, &state);
     buckets(&mut registry, &service)?;

@@ -3,7 +3,7 @@
 //! 1. Each worker thread counts in tables of its own, and a scrape adds them up. So workers never wait for each other,
 //!    and only the first request of a kind allocates memory.
 //! 2. A client cannot choose a label. The API and the operation are constants in the code, and a bucket is named only
-//!    after a request to it has succeeded. At most [`MAX_BUCKETS`] buckets are named; later ones share [`OVERFLOW`].
+//!    after a request to it has succeeded. At most [`MAX_BUCKETS`] buckets are named; later ones share `_other`.
 //! 3. The bytes of a response are counted as they are sent, so an aborted download does not count in full.
 
 use std::collections::{BTreeMap, BTreeSet};

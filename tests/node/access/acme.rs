@@ -78,6 +78,12 @@ impl Authority {
     }
 }
 
+/// The expiry of the node's certificate in its metrics, as Unix time.
+fn expiry(node: &Server) -> u64 {
+    let metrics = send("GET", &format!("{}/metrics", node.url), &[], None).text();
+    metrics.lines().find_map(|line| line.strip_prefix("gossip_cdn_certificate_expiry_timestamp_seconds ")).unwrap().parse().unwrap()
+}
+
 impl Drop for Authority {
     #[expect(clippy::print_stderr, reason = "a test that fails shows the log of the authority")]
     fn drop(&mut self) {
@@ -92,6 +98,7 @@ fn a_node_gets_a_certificate_replaces_a_damaged_one_and_restarts_without_the_aut
     let certified = || {
         let node = authority.node(authority.checked);
         eventually("it has a certificate", || authority.has_logged("got a certificate"));
+        assert_eq!((expiry(&node) - std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()).div_ceil(24 * 3600), 90);
         authority.shown(&node).unwrap()
     };
     let first = certified();
@@ -123,6 +130,7 @@ fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
         let node = authority.node(0);
         eventually(remedy, || authority.has_logged(remedy));
         assert_eq!((authority.shown(&node), send("GET", &format!("{}/status", node.url), &[], None).status), (None, 200));
+        assert_eq!(expiry(&node), 0);
         authority.stop();
     }
 }
