@@ -131,7 +131,8 @@ def check_loss(nodes, since):
         failing = failing_keys(node)
         expect(named == failing, f"node {node.number} lists {named - failing} too many, and omits {failing - named}")
         expect(counted == len(failing), f"Prometheus counts {counted} lost files, but {len(failing)} cannot be read")
-    print(f"  every node names exactly the {counted} of {len(OBJECTS)} keys whose GET fails; alerts: {', '.join(firing())}")
+    print(f"  every node names exactly the {counted} of {len(OBJECTS)} keys whose GET fails")
+    print(f"  firing: {', '.join(firing())}")
 
 
 def destroy_two_of_five(cluster):

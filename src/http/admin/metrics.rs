@@ -89,7 +89,7 @@ fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
     Ok(())
 }
 
-/// The file system of the data folder. It is left out if the system cannot tell, so that the other metrics still arrive.
+/// The file system of the data folder. If it cannot be queried, the other metrics are still exported.
 fn disk(registry: &mut Registry, service: &Service) {
     let Ok(disk) = service.store.disk() else { return };
     let gauges = [
