@@ -89,7 +89,7 @@ impl Service {
                 Err(error) => return Err(error.into()),
             };
             if self.successor(&found).await?.is_none() {
-                let is_lost = self.health.surveyor.is_lost(found.blob, found.version, found.payload.clone());
+                let is_lost = self.health.checker.is_lost(found.blob, found.version, found.payload.clone());
                 return Err(if Box::pin(is_lost).await? { Error::Lost } else { error }.into());
             }
             if let Ok(opened) = self.relay(&found.payload, self.live_members().await?, from).await {

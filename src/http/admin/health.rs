@@ -10,7 +10,7 @@ use gossip_cdn_protocol::{BlobId, MemberState};
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::health::{Safety, SurveyedFile};
+use gossip_cdn_service::health::{CheckedFile, Safety};
 use gossip_cdn_service::{Error, Service};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -24,7 +24,7 @@ use crate::blobs::download::is_set;
 use crate::errors::HttpError;
 use crate::links::origin_of;
 
-/// How many pages of records one request surveys.
+/// How many pages of records one request checks.
 const PAGES: usize = 16;
 /// A page of files ends when it has at least so many.
 const MAX_LISTED: usize = 1000;
@@ -53,8 +53,8 @@ pub(crate) struct AtRiskQuery {
 #[utoipa::path(tag = "node", params(HealthQuery), responses((status = 200, description = "The last count", body = HealthResponse)))]
 #[get("/-/health")]
 pub(crate) async fn health(_may: MayRead, query: Query<HealthQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let (census, counting) = service.health.census(query.fresh.as_deref().is_some_and(is_set)).await?;
-    let (files, counted) = census.map(|census| (census.files, rfc3339(census.began))).unzip();
+    let (report, counting) = service.health.report(query.fresh.as_deref().is_some_and(is_set)).await?;
+    let (files, counted) = report.map(|report| (report.files, rfc3339(report.began))).unzip();
     let summary = files.map_or_else(|| "The copies of the files have not been counted yet.".to_owned(), |files| files.summary());
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, counted, counting }))
 }
@@ -73,7 +73,7 @@ pub(crate) async fn at_risk(
 ) -> Result<HttpResponse, HttpError> {
     let least = if query.lost.as_deref().is_some_and(is_set) { Safety::Unavailable } else { Safety::UnderReplicated };
     let (origin, now, mut blobs) = (origin_of(&request, &service.settings), (service.wall)(), Vec::new());
-    let describe = |file: SurveyedFile| {
+    let describe = |file: CheckedFile| {
         let mut blob = BlobResponse::new(&origin, file.blob, file.version, Some(&file.payload), now);
         blob.copies = Some(file.copies);
         blob
@@ -81,7 +81,7 @@ pub(crate) async fn at_risk(
     let mut next = query.after.as_deref().map(str::parse::<BlobId>).transpose()?;
     for _ in 0..PAGES {
         let files;
-        (files, next) = service.health.surveyor.page(next, least).await?;
+        (files, next) = service.health.checker.page(next, least).await?;
         blobs.extend(files.into_iter().map(describe));
         if next.is_none() || blobs.len() >= MAX_LISTED {
             break;
@@ -99,8 +99,8 @@ fn absent(members: &[MemberView]) -> Vec<String> {
 
 /// Adds the last count to the metrics. Until there is one, they are absent.
 pub(super) async fn register(registry: &mut Registry, service: &Service) -> Result<(), Error> {
-    let (Some(census), _) = service.health.census(false).await? else { return Ok(()) };
-    let FileCounts { replicated, copying, under_replicated, unavailable, lost } = census.files;
+    let (Some(report), _) = service.health.report(false).await? else { return Ok(()) };
+    let FileCounts { replicated, copying, under_replicated, unavailable, lost } = report.files;
     let files = Family::<[(&'static str, &'static str); 1], Gauge<u64, AtomicU64>>::default();
     for (state, count) in [
         ("replicated", replicated),
@@ -112,7 +112,7 @@ pub(super) async fn register(registry: &mut Registry, service: &Service) -> Resu
         files.get_or_create(&[("state", state)]).set(count);
     }
     registry.register("files", "Blobs and objects of the whole network, by the state of their copies", files);
-    let began = ConstGauge::new(census.began.0 / 1000);
+    let began = ConstGauge::new(report.began.0 / 1000);
     registry.register("files_counted_timestamp_seconds", "Unix time at which the last count of the files began", began);
     Ok(())
 }

@@ -74,7 +74,7 @@ fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_after
 #[test]
 fn a_dead_node_puts_every_file_at_risk_where_all_nodes_keep_everything() {
     let mut network = Network::of(2);
-    // More files than one page of the survey, and one of them deleted.
+    // More files than one page of the check, and one of them deleted.
     let links = Vec::from_iter((0..301).map(|n| network.nodes[0].upload(&format!("{n}.txt"), format!("file {n}").as_bytes())));
     assert_eq!(network.nodes[0].delete(&links[300]).status, 204);
     eventually("both nodes have all", || files(&network.nodes[0])["replicated"] == 300);

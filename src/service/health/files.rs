@@ -1,11 +1,11 @@
 //! Finds out how many copies each file has, one page of records at a time.
 //!
-//! Every node has every record, so any node can survey the whole network: it asks the other members which of the
+//! Every node has every record, so any node can check the whole network: it asks the other members which of the
 //! payloads they keep.
 //!
 //! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A payload that moves
 //!    between two nodes can escape one count.
-//! 2. A file that is overwritten or deleted during the survey is not reported, because its old bytes may be gone.
+//! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes may be gone.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub enum Safety {
 
 /// A blob or object, and its copies.
 #[derive(Debug, Clone)]
-pub struct SurveyedFile {
+pub struct CheckedFile {
     /// Its GUID.
     pub blob: BlobId,
     /// Its winning version.
@@ -52,19 +52,19 @@ pub struct SurveyedFile {
     pub safety: Safety,
 }
 
-/// Surveys the loose blobs, and the objects of one owner.
+/// Checks the loose blobs, and the objects of one owner.
 #[derive(Clone)]
-pub struct Surveyor {
+pub struct FileChecker {
     pub(crate) store: Store,
     pub(crate) driver: Handle,
     pub(crate) owner: OwnerId,
     pub(crate) wall: fn() -> WallTime,
 }
 
-impl Surveyor {
-    /// Surveys a page of records, and returns the files that are in the state `least` or a worse one. The page begins
+impl FileChecker {
+    /// Checks a page of records, and returns the files that are in the state `least` or a worse one. The page begins
     /// at `from`, or at the first record. Also returns where the next page begins, if there is one.
-    pub async fn page(&self, from: Option<BlobId>, least: Safety) -> Result<(Vec<SurveyedFile>, Option<BlobId>), Error> {
+    pub async fn page(&self, from: Option<BlobId>, least: Safety) -> Result<(Vec<CheckedFile>, Option<BlobId>), Error> {
         let from = from.map_or(first_key(KeyHash(0)), |blob| self.store.key(blob));
         let mut records = self.store.records(from, MAX_COUNTED + 1, usize::MAX)?;
         let next = records.split_off(records.len().min(MAX_COUNTED)).pop().map(|(key, _)| key.blob);
@@ -81,18 +81,18 @@ impl Surveyor {
 
     /// Whether that version is the winner of its blob, and no member has its bytes.
     pub(crate) async fn is_lost(&self, blob: BlobId, version: VersionId, payload: Payload) -> Result<bool, Error> {
-        let judged = self.judge(vec![SurveyedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable }]).await?;
+        let judged = self.judge(vec![CheckedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable }]).await?;
         Ok(judged.iter().any(|file| file.safety == Safety::Lost))
     }
 
     /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in their record.
-    fn file_of(&self, RecordKey { blob, .. }: RecordKey, record: &Record) -> Option<SurveyedFile> {
+    fn file_of(&self, RecordKey { blob, .. }: RecordKey, record: &Record) -> Option<CheckedFile> {
         let winner = record.winner().filter(|_| !blob.is_of_key() || blob.owner() == Some(self.owner))?;
         let payload = winner.content.payload().filter(|payload| !payload.is_settings())?.clone();
-        Some(SurveyedFile { blob, version: winner.id(), payload, copies: 0, safety: Safety::Unavailable })
+        Some(CheckedFile { blob, version: winner.id(), payload, copies: 0, safety: Safety::Unavailable })
     }
 
-    async fn judge(&self, mut files: Vec<SurveyedFile>) -> Result<Vec<SurveyedFile>, Error> {
+    async fn judge(&self, mut files: Vec<CheckedFile>) -> Result<Vec<CheckedFile>, Error> {
         self.count(&mut files).await?;
         let mut doubtful = Vec::from_iter(files.extract_if(.., |file| file.copies == 0));
         self.count(&mut doubtful).await?;
@@ -104,8 +104,8 @@ impl Surveyor {
         Ok(files)
     }
 
-    async fn count(&self, files: &mut [SurveyedFile]) -> Result<(), Error> {
-        let named = |file: &SurveyedFile| Missing { hash: file.payload.hash, size: file.payload.size, key: self.store.key(file.blob) };
+    async fn count(&self, files: &mut [CheckedFile]) -> Result<(), Error> {
+        let named = |file: &CheckedFile| Missing { hash: file.payload.hash, size: file.payload.size, key: self.store.key(file.blob) };
         let counts = self.driver.count(&Vec::from_iter(files.iter().map(named))).await?;
         let now = (self.wall)();
         for (file, copies) in files.iter_mut().zip(counts.copies) {
