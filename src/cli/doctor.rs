@@ -214,10 +214,12 @@ async fn ready(client: &Client) -> Finding {
         Err(error) => return Finding::fault("ready", error.to_string(), remedy),
     };
     let (status, body) = (response.status(), collect(response).await.unwrap_or_default());
-    if client.parse::<Value>(&body).is_ok_and(|problem| problem["type"] == "urn:gossip-cdn:problem:catching-up") {
-        return Finding::warning("ready", explain(status, &body), "wait: the node becomes ready by itself");
+    let (problem, detail) = (client.parse::<Value>(&body).unwrap_or_default(), explain(status, &body));
+    match problem["type"].as_str().and_then(|kind| kind.strip_prefix("urn:gossip-cdn:problem:")) {
+        Some("catching-up") => Finding::warning("ready", detail, "wait: the node becomes ready by itself"),
+        Some("draining") => Finding::warning("ready", detail, "stop the node when `gossip-cdn drain` says that it can be shut down"),
+        _ => Finding::fault("ready", detail, remedy),
     }
-    Finding::fault("ready", explain(status, &body), remedy)
 }
 
 fn version(status: Result<&Value, &CommandError>) -> Finding {

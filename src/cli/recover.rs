@@ -6,7 +6,7 @@ use awc::http::Method;
 use clap::Args;
 use serde_json::Value;
 
-use super::client::Client;
+use super::client::{Client, collect, explain};
 use super::error::{CommandError, Tally};
 use super::health::{self, Listing};
 use super::screen::{Screen, entries, text_of};
@@ -68,8 +68,8 @@ fn risk(answer: &Value) -> String {
 async fn await_majority(client: &Client) -> Result<(), CommandError> {
     let deadline = tokio::time::Instant::now() + SETTLING;
     loop {
-        match client.success(client.read("/readyz?strong").send()).await {
-            Ok(_) => return Ok(()),
+        match check_majority(client).await {
+            Ok(()) => return Ok(()),
             Err(CommandError::Failed(_)) if tokio::time::Instant::now() < deadline => tokio::time::sleep(ASK).await,
             Err(error) => {
                 let text = format!("the node has created a new history, but is not ready yet; see `gossip-cdn doctor`: {error}");
@@ -77,4 +77,12 @@ async fn await_majority(client: &Client) -> Result<(), CommandError> {
             }
         }
     }
+}
+
+/// A drained node is never ready, but it says so only if a majority answers.
+async fn check_majority(client: &Client) -> Result<(), CommandError> {
+    let response = client.answer(client.read("/readyz?strong").send()).await?;
+    let (status, body) = (response.status(), collect(response).await?);
+    let is_drained = client.parse::<Value>(&body).is_ok_and(|problem| problem["type"] == "urn:gossip-cdn:problem:draining");
+    if status.is_success() || is_drained { Ok(()) } else { Err(CommandError::Failed(explain(status, &body))) }
 }

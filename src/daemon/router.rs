@@ -1,7 +1,9 @@
 //! Dispatches a request to a bucket's website, the S3 API, or the native API.
 
+use actix_web::HttpRequest;
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::Method;
 use actix_web::middleware::Next;
 use actix_web::web::Data;
 use gossip_cdn_http as http;
@@ -9,8 +11,12 @@ use gossip_cdn_s3 as s3;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_service::Service;
 
-/// Middleware. Sites come first, because no request to the name of a bucket may reach an API.
+/// Middleware. Sites come before the APIs, because no request to the name of a bucket may reach one.
 pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+    if is_readiness_check(request.request()) {
+        http::note_kind(request.request());
+        return http::admit(request, next).await;
+    }
     // The boxes keep the future of all other requests small.
     if let Some(site) = http::Site::of(request.request()) {
         let answer = Box::pin(site.serve()).await;
@@ -27,4 +33,9 @@ pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: N
         return Ok(request.error_response(problem));
     }
     http::admit(request, next).await
+}
+
+/// Load balancers check a node under the name that they serve, or under any other. The answer has no secret.
+fn is_readiness_check(request: &HttpRequest) -> bool {
+    request.path() == "/readyz" && matches!(*request.method(), Method::GET | Method::HEAD) && !s3::is_s3(request)
 }

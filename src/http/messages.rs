@@ -163,6 +163,7 @@ pub(crate) async fn say(
     if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
         return Err(Error::Invalid("not-text", format!("The body is not valid UTF-8, which the media type {media_type} requires.")).into());
     }
+    service.blobs.check_accepted().await?;
     if !service.store.has_room(0) {
         return Err(Error::DiskFull.into());
     }

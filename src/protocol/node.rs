@@ -22,6 +22,7 @@ mod history;
 mod membership;
 mod peers;
 mod placement;
+mod readiness;
 mod recovery;
 mod sync;
 #[cfg(test)]
@@ -37,6 +38,7 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
 use self::membership::ending;
+pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::history::conflict::Conflict;
 use crate::history::replica::{HistoryPurpose, Replica};
 use crate::history::tail::Retention;
@@ -282,6 +284,7 @@ pub struct Node<S> {
     refusals: Incidents<String>,
     /// Members of another closed network that have called this node while it was the only node of its own.
     foreign_callers: Incidents<()>,
+    readiness: readiness::Readiness,
     /// Clients no longer wait for other nodes.
     concluding: bool,
     leaving: bool,
@@ -372,6 +375,7 @@ impl<S: Store> Node<S> {
             refused: None,
             refusals: Incidents::default(),
             foreign_callers: Incidents::default(),
+            readiness: readiness::Readiness::default(),
             concluding: false,
             leaving: false,
             stopped: None,

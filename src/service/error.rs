@@ -97,6 +97,10 @@ pub enum Error {
     OtherOwner(&'static str),
     /// This node is replacing its key.
     KeyTaken,
+    /// No member of the network has answered this node's invitation yet.
+    NotAdmitted,
+    /// The network refuses this node.
+    Refused,
     /// This node is stopping.
     Stopped,
     /// The store has failed.
@@ -189,7 +193,7 @@ impl Error {
             Self::UnknownKey => (K::NotFound, "unknown-key", "This bucket has no file or folder of that name.".into()),
             Self::UnknownVersion => (K::NotFound, "unknown-version", "That version was replaced, is a deletion marker, or never existed; /blobs/{id}/versions lists the current versions.".into()),
             Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "No multipart upload with that id exists for \
-             this key. It may have been completed or aborted, or expired after a week of inactivity.".into()),
+             this key. It may have been completed or aborted, have expired after a week of inactivity, or have ended with its bucket or its node.".into()),
             Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),
             Self::Deleted(version) => (K::Deleted(*version), "deleted", format!("The blob was deleted by version {version}.")),
             Self::BucketNotEmpty => (K::BucketNotEmpty, "bucket-not-empty", "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`.".into()),
@@ -224,6 +228,10 @@ impl Error {
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \
                  was written; try again.".into()),
+            Self::NotAdmitted => (K::Unavailable(1), "not-admitted-yet", "No member of the network has admitted this node yet, so it accepts no writes. Check that \
+                 the node that made the invitation is running and reachable.".into()),
+            Self::Refused => (K::Unavailable(60), "refused", "The network refuses this node, so it accepts no writes, and its data may be outdated. Use \
+                 another node, and run `gossip-cdn doctor` at this one for the reason.".into()),
             Self::Stopped => (K::Unavailable(5), "stopping", "This node is stopping.".into()),
             Self::Store(_) => (K::Unavailable(5), "storage", "This node's storage failed and is being reopened; try again later. See /healthz for the reason.".into()),
             Self::Internal(_) => (K::Internal, "internal", "An internal error occurred. For details, search the node's log for the request id.".into()),

@@ -64,10 +64,7 @@ pub(crate) async fn readyz(
     service: Data<Service>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
-    check(&ready, &service, &state).await?;
-    if query.strong.as_deref().is_some_and(is_set) {
-        service.driver.barrier(Barrier::Quorum).await?;
-    }
+    check_with(query.strong.as_deref().is_some_and(is_set), &ready, &service, &state).await?;
     if let Some(client) = request.peer_addr().filter(|_| gossip::caller_of(&request).is_none()) {
         service.shutdown.on_ready(client.ip());
     }
@@ -76,6 +73,10 @@ pub(crate) async fn readyz(
 
 /// The plain check, which the metrics show too.
 pub(super) async fn check(ready: &Ready, service: &Service, state: &State) -> Result<(), HttpError> {
+    check_with(false, ready, service, state).await
+}
+
+async fn check_with(needs_majority: bool, ready: &Ready, service: &Service, state: &State) -> Result<(), HttpError> {
     let not_ready = |code, why| HttpError(endpoints::not_ready(code, why));
     if service.shutdown.has_begun() {
         return Err(Error::Stopped.into());
@@ -83,8 +84,17 @@ pub(super) async fn check(ready: &Ready, service: &Service, state: &State) -> Re
     ready.check().map_err(|why| not_ready("not-ready", why))?;
     // The core reads from the disk, so it hangs with it.
     let signs = tokio::time::timeout(MAX_DISK_DELAY, Signs::read(service, state.started.elapsed())).await;
-    if let Some((code, why)) = signs.unwrap_or(Ok(Signs { is_hanging: true, ..Signs::default() }))?.obstacle() {
+    let signs = signs.unwrap_or(Ok(Signs { is_hanging: true, ..Signs::default() }))?;
+    if let Some((code, why)) = signs.obstacle() {
         return Err(not_ready(code, why));
+    }
+    if needs_majority {
+        service.driver.barrier(Barrier::Quorum).await?;
+    }
+    // This comes last, so that it tells `gossip-cdn recover` that the node is otherwise well.
+    if signs.is_draining {
+        let why = "This node is drained or has no space, so it accepts no uploads. `gossip-cdn drain --undo` cancels a drain.";
+        return Err(not_ready("draining", why.to_owned()));
     }
     Ok(())
 }
@@ -114,7 +124,7 @@ impl Signs {
         })
     }
 
-    /// Why the node is not ready: a code and a sentence.
+    /// Why the node cannot serve current data: a code and a sentence.
     fn obstacle(self) -> Option<(&'static str, String)> {
         let is_behind = self.awaits_reconciliation
             || self.is_starting && (self.awaits_news || self.lacks_records)
@@ -128,8 +138,6 @@ impl Signs {
             ("behind-full-disk", "The disk of this node is too full to apply new writes, so its data may be outdated.")
         } else if is_behind {
             ("catching-up", "This node is catching up with the others.")
-        } else if self.is_draining {
-            ("draining", "This node is drained, so it accepts no uploads. `gossip-cdn drain --undo` puts it back into service.")
         } else {
             return None;
         };

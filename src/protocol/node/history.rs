@@ -70,6 +70,11 @@ pub(super) struct HistoryClients {
 }
 
 impl HistoryClients {
+    /// How many clients have a durable message, and wait for its delivery.
+    pub(super) fn awaiting_delivery(&self) -> usize {
+        self.ends.len()
+    }
+
     /// `founds` says whether this node is to found a history, and `alone` whether it knows no way to another node.
     pub(super) fn new(founds: bool, alone: bool, now: Instant) -> Self {
         let founds = founds.then_some(if alone { now } else { now + FOUNDING_DELAY });

@@ -184,6 +184,7 @@ impl<S: Store> Node<S> {
         match self.accept(now, &purpose, result, out) {
             Ok(envelope) => {
                 self.clear_refusals(envelope.sender);
+                self.readiness.refusers.remove(&envelope.sender);
                 self.heard(now, envelope.sender, envelope.incarnation, out);
                 // A node that was probed on a peer's behalf is not met yet: it answered at the address that the peer
                 // gave.
@@ -340,6 +341,7 @@ impl<S: Store> Node<S> {
             }
             Purpose::Admission(peer) => {
                 if let (CallError::Refused(why), Some(target)) = (error, self.membership.target(peer)) {
+                    self.readiness.refusers.insert(peer);
                     self.refused = Some(why.clone());
                     self.on_refused(now, target.address, why, out);
                 }

@@ -48,6 +48,11 @@ impl<S: Store> Node<S> {
         self.placement.likely_holders(&self.membership, hash, size)
     }
 
+    /// Whether this node gives no space, because it is being drained.
+    pub fn is_draining(&self) -> bool {
+        self.placement.status().candidates.iter().any(|candidate| candidate.id == self.id() && !candidate.offer.gives())
+    }
+
     /// Why the network does not accept an upload of `size` bytes at this node; `None` if it does.
     pub fn lack_of_place(&self, size: u64) -> Option<NoPlace> {
         self.placement.lack_of_place(&self.membership, self.records.store(), size)

@@ -100,6 +100,7 @@ impl<S: Store> Node<S> {
         let (grants, layout) = (self.ledger_fingerprint(peer), members.and(self.placement.fingerprint()));
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
             self.served.close(self.membership.account(peer));
+            self.on_reconciled(peer);
             return Compared { members, history, grants, layout, ..Compared::default() };
         }
         let (sketch, met) = (self.records.summary().sketch(), self.membership.has_met(peer));
@@ -126,6 +127,7 @@ impl<S: Store> Node<S> {
         }
         let Some(root) = theirs.root.filter(|root| *root != self.records.summary().root()) else {
             self.counters.exchanges_equal += 1;
+            self.on_reconciled(peer);
             return;
         };
         if self.lingering_guest(now).is_some_and(|guest| guest != self.membership.account(peer)) {
@@ -225,6 +227,9 @@ impl<S: Store> Node<S> {
         }
         if self.reconciliation.is_over() {
             self.counters.reconciliations_done += 1;
+            if let Some(peer) = self.reconciliation.peer() {
+                self.on_reconciled(peer);
+            }
             self.end_reconciliation();
         }
         Ok(())

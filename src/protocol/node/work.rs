@@ -27,6 +27,7 @@ impl<S: Store> Node<S> {
         self.exchange(now, out);
         self.take_snapshot(now, out);
         self.reconcile(now, out)?;
+        self.notice_solitude(now);
         self.repair_records(now, out)?;
         self.order_writes(now, out)?;
         self.keep_history(now, out);

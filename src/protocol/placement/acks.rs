@@ -62,6 +62,11 @@ pub struct Copies {
 }
 
 impl Copies {
+    /// How many writes wait.
+    pub fn count(&self) -> usize {
+        self.waiting.len()
+    }
+
     /// Whether no more writes can wait.
     pub fn is_full(&self) -> bool {
         self.waiting.len() >= MAX_WAITING

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Fetch, Refusal, WriteError};
 use gossip_cdn_protocol::model::calls::{ClientCall, OwnCall, PeerCall, Target};
+use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
 use gossip_cdn_protocol::{self as protocol, Command, Event, Input, Node, Now, Output, Reply, StoreError};
 use gossip_cdn_server::clock::Clock;
@@ -30,6 +31,8 @@ pub(super) enum Message {
     Command(Command, Option<Generation>, oneshot::Sender<Reply>),
     /// A function that reads the core.
     Look(Look),
+    /// Asks how long the oldest unfinished disk write has taken.
+    DiskDelay(oneshot::Sender<Duration>),
     /// A peer's request, and where to send the answer.
     Request(Envelope<Request>, oneshot::Sender<Result<Envelope<Answer>, Refusal>>),
 }
@@ -187,6 +190,7 @@ impl Core {
                 self.handle(Input::Request(call, request));
             }
             Message::Look(look) => look(&self.node, self.clock.now()),
+            Message::DiskDelay(reply) => _ = reply.send(self.persists.delay()),
         }
     }
 
@@ -211,8 +215,9 @@ impl Core {
     }
 
     fn publish(&self) {
-        let Published { is_alone, needs_no_barrier, early_versions } = &*self.outlets.published;
+        let Published { is_alone, is_accepted, needs_no_barrier, early_versions } = &*self.outlets.published;
         is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
+        is_accepted.store(self.node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
         needs_no_barrier.store(self.node.needs_no_barrier(), Ordering::SeqCst);
         early_versions.store(self.node.counters().early_versions, Ordering::SeqCst);
     }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use gossip_cdn_protocol::history::disk::Founding;
 use gossip_cdn_protocol::history::message::{self, MessageId};
@@ -54,6 +55,8 @@ pub struct Handle {
 pub(super) struct Published {
     /// Whether the core knows no other live member.
     pub(super) is_alone: AtomicBool,
+    /// Whether the network accepts this node.
+    pub(super) is_accepted: AtomicBool,
     /// Whether the store alone answers a linearizable read.
     pub(super) needs_no_barrier: AtomicBool,
     /// See [`Handle::early_versions`].
@@ -107,6 +110,19 @@ impl Handle {
     /// Whether the core knows no other live member.
     pub fn is_alone(&self) -> bool {
         self.published.is_alone.load(Ordering::Relaxed)
+    }
+
+    /// Whether the network accepts this node. If it does, this costs no message.
+    pub async fn acceptance(&self) -> Result<Acceptance, Stopped> {
+        if self.published.is_accepted.load(Ordering::Relaxed) {
+            return Ok(Acceptance::Accepted);
+        }
+        self.look(|node, _| node.acceptance()).await
+    }
+
+    /// How long the oldest unfinished disk write of the core has taken so far.
+    pub async fn disk_delay(&self) -> Result<Duration, Stopped> {
+        self.ask(Message::DiskDelay).await
     }
 
     /// Passes a request of another node to the core and returns the answer.

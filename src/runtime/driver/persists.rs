@@ -41,6 +41,7 @@ pub(super) struct Writing {
     /// What to announce if it is durable.
     pub(super) told: Vec<EventData>,
     durable: oneshot::Receiver<Result<(), StoreError>>,
+    since: Instant,
     _pins: Vec<Pin>,
 }
 
@@ -85,6 +86,11 @@ impl Persists {
         self.writing.is_empty() && !self.asked.is_empty() && self.until.is_none()
     }
 
+    /// How long the writer has had the oldest persist that is not written yet.
+    pub(super) fn delay(&self) -> Duration {
+        self.writing.front().map_or(Duration::ZERO, |oldest| oldest.since.elapsed())
+    }
+
     /// Whether every persist is written.
     pub(super) fn are_written(&self) -> bool {
         self.writing.is_empty() && self.asked.is_empty()
@@ -108,7 +114,8 @@ impl Persists {
     pub(super) fn submit_in(&mut self, room: Room) {
         let Some((persist, told, _pins)) = self.asked.pop_front() else { return };
         let (reply, durable) = oneshot::channel();
-        self.writing.push_back(Writing { token: persist.id, history: persist.history.len() as u64, told, durable, _pins });
+        let (history, since) = (persist.history.len() as u64, Instant::now());
+        self.writing.push_back(Writing { token: persist.id, history, told, durable, since, _pins });
         room.persist(persist, reply);
     }
 
@@ -145,5 +152,6 @@ mod tests {
         assert_eq!(handed_on(Some(true)), 3, "the first one's time counts");
         tokio::time::advance(COMPANY / 2).await;
         assert_eq!(handed_on(None), 5);
+        assert_eq!(persists.delay(), COMPANY, "the writer does not run, so it still has the first one");
     }
 }

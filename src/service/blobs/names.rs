@@ -77,6 +77,7 @@ impl Blobs {
     /// Submits a write, whose name is the client's own if it has one. See [`gossip_cdn_runtime::driver::Handle::write`]
     /// for `generation`.
     pub(crate) async fn write(&self, author: &Principal, mut write: Write, generation: Option<Generation>) -> Result<Written, Error> {
+        self.check_accepted().await?;
         write.name = write.name.map(|name| format!("client {} {name}", credentials_of(author)));
         if let Change::Put(payload) = &write.change
             && let Some(upload) = upload_of(payload)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::condition::{Change, Condition};
+use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, VersionId};
 use gossip_cdn_store::version_cost;
@@ -16,6 +17,10 @@ use crate::auth::Principal;
 const RESTORE_TRIES: usize = 5;
 /// How long to wait between two tries.
 const RESTORE_PAUSE: Duration = Duration::from_millis(20);
+/// How long a write waits for the admission of a node that has just started with an invitation.
+const ADMISSION_WAIT: Duration = Duration::from_secs(5);
+/// How often it checks meanwhile.
+const ADMISSION_POLL: Duration = Duration::from_millis(20);
 
 /// On how many nodes a write has to be durable, this one included, and how long to wait for the others.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +60,18 @@ impl WriteOptions {
 }
 
 impl Blobs {
+    /// Refuses a write at a node that its network does not accept, because the write would reach no other node.
+    pub async fn check_accepted(&self) -> Result<(), Error> {
+        for _ in 0..ADMISSION_WAIT.as_millis() / ADMISSION_POLL.as_millis() {
+            match self.driver.acceptance().await? {
+                Acceptance::Accepted => return Ok(()),
+                Acceptance::Refused => return Err(Error::Refused),
+                Acceptance::Pending => tokio::time::sleep(ADMISSION_POLL).await,
+            }
+        }
+        Err(Error::NotAdmitted)
+    }
+
     /// Waits until the live members serve this node's record of the blob, also in lists, but for a second at most.
     /// Call it after a write or a delete.
     pub async fn make_visible(&self, blob: BlobId) {

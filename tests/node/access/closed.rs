@@ -173,6 +173,7 @@ fn a_member_that_was_away_until_an_invitation_ended_takes_its_node_from_an_opera
     away.restart();
     eventually("it is refused", || newer.status()["refused"].as_str().is_some_and(|why| why.contains("expired")));
     away.introduce(&newer);
+    eventually("it knows that it is accepted", || newer.status()["refused"].is_null());
     let blob = newer.upload("a.txt", b"at last");
     eventually("they exchange", || away.read(&blob).body == b"at last");
 }

@@ -2,6 +2,8 @@
 
 use gossip_cdn_cluster::{Network, Node, eventually};
 
+use crate::access::closed::run;
+
 fn is_ready(node: &Node) -> bool {
     node.get("/readyz").status == 200
 }
@@ -13,12 +15,16 @@ fn a_restarted_or_new_node_is_ready_only_when_it_has_the_writes_that_it_missed()
     for key in 0..100 {
         eventually("the write is acknowledged", || network.nodes[0].put(&format!("/app/{key}"), b"x").status < 300);
     }
+    // The log does not have this write, so only a reconciliation brings it.
+    network.nodes[0].upload("loose.txt", b"x");
     let assert_complete = |node: &Node| {
         eventually("it is ready", || is_ready(node));
+        let loose = node.get("/blobs").json();
         let listed = node.get("/-/buckets/app?stale&limit=1000").json();
         // A node that hears from nobody for ten seconds is ready anyway.
         let has_waited = node.status()["uptime"].as_u64() >= Some(10);
         assert!(listed["objects"].as_array().map(Vec::len) == Some(100) || has_waited, "{listed}");
+        assert!(loose["blobs"].as_array().map(Vec::len) == Some(1) || has_waited, "{loose}");
     };
     network.nodes[2].restart();
     assert_complete(&network.nodes[2]);
@@ -46,15 +52,64 @@ fn one_of_two_voters_is_ready_alone_but_not_for_strong_buckets() {
     assert!(metrics.contains("gossip_cdn_voters 2\n") && !metrics.contains("gossip_cdn_barriers_failed_total 0\n"), "{metrics}");
 }
 
+/// Waits until the node says that it is refused, and checks that it then accepts no kind of write.
+fn assert_refused(node: &Node) {
+    eventually("it says why it is not ready", || node.get("/readyz").text().contains("The network refuses this node"));
+    let blob = "/blobs/5f0c3f4e-6f2b-4c57-9d7e-0a1b2c3d4e5f";
+    for (method, path) in [("PUT", "/a.txt"), ("PUT", blob), ("DELETE", blob), ("PUT", "/-/buckets/new"), ("POST", "/messages")] {
+        let answer = node.ask_with(&node.admin_key(), method, path, &[], Some(b""));
+        assert_eq!(answer.status, 503, "{method} {path}: {}", answer.text());
+    }
+    assert_eq!(node.read("/blobs").json()["blobs"], serde_json::json!([]));
+}
+
 #[test]
-fn a_node_that_its_network_refuses_is_not_ready() {
+fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
     let founder = Node::locked();
     let invitation = founder.invitation();
-    let member = Node::start(&["--join", &invitation]);
-    eventually("the invited node is ready", || is_ready(&member));
-    let late = Node::start(&["--join", &invitation]);
-    eventually("the other one says why it is not", || late.get("/readyz").text().contains("The network refuses this node"));
-    assert!(is_ready(&founder));
+    let (mut restored, expelled) = (Node::start(&["--join", &invitation]), founder.add_member(&[]));
+    eventually("the invited nodes are ready", || is_ready(&restored) && is_ready(&expelled));
+    assert_refused(&Node::start(&["--join", &invitation]));
+    assert!(founder.as_admin("POST", &format!("/members/{}/expel", expelled.id())).status < 300);
+    assert_refused(&expelled);
+    // This node knows the members, but they do not know its new key.
+    restored.server.kill();
+    restored.restart_with(&["--restored"]);
+    assert_refused(&restored);
+    eventually("the founder is ready", || is_ready(&founder));
+    founder.upload("a.txt", b"a");
+}
+
+#[test]
+fn a_node_is_not_ready_before_a_member_has_admitted_it() {
+    let mut founder = Node::locked();
+    let invitation = founder.invitation();
+    founder.server.kill();
+    let newcomer = Node::start(&["--join", &invitation]);
+    assert!(newcomer.get("/readyz").problem(503).contains("admitted"));
+    founder.restart();
+    eventually("it is admitted", || is_ready(&newcomer));
+}
+
+#[test]
+fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
+    let node = Node::start(&["--no-bootstrap", "--host", "www.example.org=site"]);
+    assert_eq!(node.put("/site/index.html", b"home").status, 201);
+    let check = |status: u16| {
+        for host in ["localhost", "www.example.org", "unknown.example"] {
+            assert_eq!(["/readyz", "/readyz?strong"].map(|path| node.get_with(path, &[("host", host)]).status), [status; 2], "{host}");
+        }
+    };
+    eventually("it is ready", || is_ready(&node));
+    check(200);
+    node.get_with("/status", &[("host", "unknown.example")]).problem(421);
+    for change in ["copies=1", "drain=true"] {
+        assert_eq!(node.post_with(&format!("/-/placement?{change}"), &[], b"").status, 200);
+    }
+    check(503);
+    assert!(node.get("/readyz").problem(503).contains("drained"));
+    run(&node, &["drain", "--undo"]);
+    check(200);
 }
 
 #[test]

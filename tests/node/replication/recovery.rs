@@ -1,6 +1,6 @@
 //! Tests what works after a majority of the voters is lost, and that `recover` makes strong buckets work again.
 
-use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
+use gossip_cdn_cluster::{Answer, Network, Node, alive, eventually, noise};
 
 use crate::access::closed::{join, run as printed};
 use crate::commands::cli::{at, run};
@@ -10,7 +10,9 @@ fn history(node: &Node) -> String {
 }
 
 fn await_voters(nodes: &[Node], count: usize) {
-    let is_settled = |node: &Node| node.voters().len() == count && node.get("/readyz?strong").status == 200;
+    // A node without space fails the check, but names that reason only if it has a majority.
+    let has_majority = |check: Answer| check.status == 200 || check.text().contains("problem:draining");
+    let is_settled = |node: &Node| node.voters().len() == count && has_majority(node.get("/readyz?strong"));
     eventually("the voters are known", || nodes.iter().all(is_settled));
 }
 

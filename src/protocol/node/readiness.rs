@@ -1,0 +1,112 @@
+//! Tells whether a node is fit to serve clients: whether its network accepts it, and whether it has compared its
+//! records with another node's since its start. The core only reports these facts; the service layer acts on them.
+//!
+//! 1. A refusal by one member says nothing about this node while another member answers.
+//! 2. The first reconciliation is awaited once. A node that has found itself alone does not wait again when a member
+//!    appears, because a newcomer would otherwise take the only ready node out of service.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::model::calls::PersistId;
+use crate::model::ids::NodeId;
+use crate::model::member::MemberState;
+use crate::model::owner::OwnerId;
+use crate::model::time::Now;
+use crate::node::Node;
+use crate::store::Store;
+
+/// How long after its start a node waits for an answer from a member, before it serves what it has.
+pub const STARTUP_WAIT: Duration = Duration::from_secs(10);
+
+/// Whether the network accepts a node. An open network accepts every node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Acceptance {
+    /// The node is a member, as far as it knows. It may be cut off.
+    Accepted,
+    /// The node has an invitation, but no member has answered it yet.
+    Pending,
+    /// The node was expelled, or every member that it reaches refuses it.
+    Refused,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Readiness {
+    /// The members whose last response was a refusal of this node's admission.
+    pub(super) refusers: BTreeSet<NodeId>,
+    /// The last persist that the first reconciliation needs; `None` until that reconciliation has ended.
+    reconciled: Option<PersistId>,
+}
+
+impl<S: Store> Node<S> {
+    /// Whether the network accepts this node.
+    pub fn acceptance(&self) -> Acceptance {
+        let Some(credentials) = &self.credentials else { return Acceptance::Accepted };
+        let refusers = &self.readiness.refusers;
+        let is_refused = refusers.iter().any(|id| self.may_return(*id)) && self.answering().all(|id| refusers.contains(&id));
+        // With the founder's key a node admits itself, for example after all other nodes were lost.
+        let needs_admission = || self.membership.me().owner() != OwnerId::FOUNDER || credentials.node.owner_key().is_none();
+        let is_newcomer = self.membership.others().next().is_none() && !credentials.node.entrances.is_empty();
+        if self.expelled.is_some() || is_refused || is_newcomer && self.refused.is_some() {
+            Acceptance::Refused
+        } else if is_newcomer && needs_admission() {
+            Acceptance::Pending
+        } else {
+            Acceptance::Accepted
+        }
+    }
+
+    /// Whether this node knows other members, and has yet to store the records that it missed while it was down.
+    pub fn awaits_reconciliation(&self) -> bool {
+        match self.readiness.reconciled {
+            Some(last) => self.after.keys().next().is_some_and(|oldest| *oldest <= last),
+            None => self.has_other_members(),
+        }
+    }
+
+    /// Whether this node knows another member that is not forgotten.
+    pub fn has_other_members(&self) -> bool {
+        self.membership.others().any(|(member, _)| member.state != MemberState::Forgotten)
+    }
+
+    /// Whether no live member has been heard since the start.
+    pub fn is_cut_off(&self) -> bool {
+        self.answering().next().is_none()
+    }
+
+    /// How many clients have a durable write or message, and only wait for copies or for its delivery.
+    pub fn waiting_clients(&self) -> usize {
+        self.copies.count() + self.history_clients.awaiting_delivery()
+    }
+
+    fn may_return(&self, id: NodeId) -> bool {
+        self.membership.member(id).is_some_and(|member| member.state != MemberState::Forgotten)
+    }
+
+    fn answering(&self) -> impl Iterator<Item = NodeId> {
+        self.membership.others().filter(|(member, heard)| member.state.is_live() && heard.is_some()).map(|(member, _)| member.id)
+    }
+
+    /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted member answers.
+    pub(super) fn on_reconciled(&mut self, peer: NodeId) {
+        let is_trusted = |id| self.membership.trusts(id);
+        if self.readiness.reconciled.is_none() && (is_trusted(peer) || !self.answering().any(is_trusted)) {
+            self.end_startup();
+        }
+    }
+
+    /// Ends the wait for the first reconciliation if there is no member to reconcile with.
+    pub(super) fn notice_solitude(&mut self, now: Now) {
+        if self.readiness.reconciled.is_some() || self.acceptance() != Acceptance::Accepted {
+            return;
+        }
+        let is_whole_network = self.history.founding().is_some() && !self.has_other_members();
+        if is_whole_network || now.instant.since(self.started) >= STARTUP_WAIT && self.is_cut_off() {
+            self.end_startup();
+        }
+    }
+
+    fn end_startup(&mut self) {
+        self.readiness.reconciled = Some(self.after.keys().next_back().copied().unwrap_or_default());
+    }
+}
