@@ -120,6 +120,14 @@ impl Peers {
         self.nodes.request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"))
     }
 
+    /// Whether a node answers, and is neither about to stop nor catching up after its start.
+    pub async fn is_running(&self, from: NodeId, to: &Target) -> bool {
+        let url = url(from, to.key, &to.address, "/readyz");
+        let Ok(answer) = send(self.nodes.get(url), Bytes::new(), SMALL_CALL, MAX_STATUS).await else { return false };
+        let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        problem["type"].as_str().is_none_or(|kind| !kind.ends_with(":stopping") && !kind.ends_with(":catching-up"))
+    }
+
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
     async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {
         let url = url(from, to.key, &to.address, "/status");

@@ -4,6 +4,9 @@
 //! This node authorizes the request and then proxies it unchanged. The receiving node verifies the client's signature
 //! again. A request is forwarded at most once, and only to a node of the same owner.
 //!
+//! If that node is down, stopping or starting, the request waits for it, so that an upload survives a restart. Its body
+//! stays unread meanwhile, because it can be sent only once. If the node is forgotten, the upload no longer exists.
+//!
 //! If that node does not answer a completion, this node looks whether the object is there. So a client can repeat a
 //! completion at any node, even if the first one has died after it succeeded.
 
@@ -14,20 +17,25 @@ use actix_web::body::{BodyStream, BoxBody, SizedStream};
 use actix_web::http::header;
 use actix_web::web::Bytes;
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::calls::Target;
+use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::multipart::{UploadId, upload_error};
+use tokio::time::Instant;
 
 use super::Call;
 use super::errors::{ApiError, api_error};
 
 /// How long the other node may take for a request. It may have to join many gigabytes.
 const TIMEOUT: Duration = Duration::from_hours(1);
+/// How long a request waits for it to return. SDKs wait a minute for a response.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often to check meanwhile whether it has returned.
+const RETURN_POLL: Duration = Duration::from_millis(250);
 /// How long it may take for its list of uploads.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often to check meanwhile that it is alive.
+/// How often to check that it is alive, while it has a request.
 const LOOK: Duration = Duration::from_secs(1);
 /// So many nodes are asked for their lists at once.
 const ASKED_AT_ONCE: usize = 16;
@@ -37,6 +45,16 @@ const MAX_ANSWER: usize = 32 << 20;
 /// The key of an upload, its id, and when it began.
 type ListedUpload = (String, String, WallTime);
 
+/// The state of the node where an upload began.
+enum Home {
+    Running(Target),
+    /// It may return in a moment.
+    Away,
+    Forgotten,
+    /// It belongs to another owner, or this node has not heard of it yet.
+    Unknown,
+}
+
 /// Passes the request on if the upload is at another node. The call then has its answer, and the failure stops `s3s`.
 /// `completes` has the bucket and the key, if the request is a completion.
 pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str)>) -> Result<(), ApiError> {
@@ -45,32 +63,59 @@ pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str
         return Ok(());
     }
     let _permit = call.service.blobs.admit(call.client(), 0).await?;
-    let target = call.service.own_nodes(Some(node)).await?.pop();
-    let (was_sent, mut answer) = (target.is_some(), None);
-    if let Some(target) = target {
-        let death = async {
-            while call.service.own_nodes(Some(node)).await.is_ok_and(|live| !live.is_empty()) {
-                tokio::time::sleep(LOOK).await;
-            }
-        };
-        tokio::select! {
-            theirs = ask(call, target, body_of(call), TIMEOUT) => answer = theirs,
-            () = death => {}
+    let is_completed = async || match completes {
+        Some((bucket, key)) => call.service.multipart.is_completed(upload, bucket, key).await,
+        None => Ok(false),
+    };
+    let until = Instant::now() + RETURN_TIMEOUT;
+    let answer = loop {
+        let may_wait = Instant::now() < until;
+        match home_of(call, node, may_wait).await? {
+            Home::Running(target) => match forward(call, node, target).await {
+                None if matches!(is_completed().await, Ok(true)) => return Ok(()),
+                None if completes.is_some() => return Err(Error::Undecided.into()),
+                answer => break answer,
+            },
+            _ if is_completed().await? => return Ok(()),
+            Home::Forgotten => return Err(Error::UnknownUpload.into()),
+            Home::Away if may_wait => tokio::time::sleep(RETURN_POLL).await,
+            Home::Away | Home::Unknown => break None,
         }
-    }
-    if let Some((bucket, key)) = completes.filter(|_| answer.is_none()) {
-        match call.service.multipart.is_completed(upload, bucket, key).await {
-            Ok(true) => return Ok(()),
-            _ if was_sent => return Err(Error::Undecided.into()),
-            other => drop(other?),
-        }
-    }
+    };
     call.answer.set(answer.map(HttpResponse::map_into_boxed_body));
     Err(api_error!(
         ServiceUnavailable,
         "The node {node}, which holds this multipart upload, is not responding. Try again, or \
         start a new upload."
     ))
+}
+
+/// If the request may not wait any longer, any live node counts as running: one that is catching up can store a part.
+async fn home_of(call: &Call, node: NodeId, may_wait: bool) -> Result<Home, Error> {
+    let service = &call.service;
+    if let Some(target) = service.own_nodes(Some(node)).await?.pop() {
+        let is_running = !may_wait || service.peers.is_running(service.store.identity().id, &target).await;
+        return Ok(if is_running { Home::Running(target) } else { Home::Away });
+    }
+    let home = service.driver.look(move |core, _| match core.membership().member(node) {
+        Some(member) if member.state == MemberState::Forgotten => Home::Forgotten,
+        Some(_) if core.membership().is_own(node) => Home::Away,
+        Some(_) | None => Home::Unknown,
+    });
+    Ok(home.await?)
+}
+
+/// The answer of that node; `None` if it gives none, or dies meanwhile.
+async fn forward(call: &Call, node: NodeId, target: Target) -> Option<HttpResponse<Bytes>> {
+    let death = async {
+        while call.service.own_nodes(Some(node)).await.is_ok_and(|live| !live.is_empty()) {
+            tokio::time::sleep(LOOK).await;
+        }
+    };
+    tokio::select! {
+        answer = ask(call, target, body_of(call), TIMEOUT) => answer,
+        () = death => None,
+    }
 }
 
 /// The body of the request, for the other node.
@@ -90,7 +135,8 @@ pub(super) async fn uploads(call: &Call, bucket: &str, prefix: &str) -> Result<V
     let (node, mut uploads) = (call.service.store.identity().id, Vec::new());
     for upload in call.service.store.multiparts().await.map_err(upload_error)? {
         // An upload may end meanwhile.
-        let plan = upload.plan().await.ok().filter(|plan| plan.object.bucket == bucket && plan.object.key.starts_with(prefix));
+        let plan = call.service.multipart.plan(&upload).await.ok();
+        let plan = plan.filter(|plan| plan.object.bucket == bucket && plan.object.key.starts_with(prefix));
         uploads.extend(plan.map(|plan| (plan.object.key, UploadId { upload: upload.id, node }.to_string(), plan.begun)));
     }
     if gossip::caller_of(&call.request).is_some() {

@@ -10,7 +10,7 @@ use crate::multipart::MultipartUploads;
 /// An upload is removed after this time without a new part.
 const ABANDONED: Duration = Duration::from_hours(7 * 24);
 /// How often the node looks for such uploads.
-const SWEEP: Duration = Duration::from_hours(1);
+const SWEEP: Duration = Duration::from_mins(1);
 
 /// Every second, removes the overwritten payloads that readers at other nodes no longer ask for.
 pub async fn expire_covered_payloads(store: Store) {
@@ -20,7 +20,7 @@ pub async fn expire_covered_payloads(store: Store) {
     }
 }
 
-/// Removes abandoned multipart uploads, now and every hour.
+/// Removes the multipart uploads that are abandoned or have lost their bucket, now and every minute.
 pub async fn expire_multipart_uploads(uploads: MultipartUploads, wall: fn() -> WallTime) {
     // Read the plans now, so that the first client need not wait for that.
     if let Err(error) = uploads.permits().await {
@@ -28,6 +28,8 @@ pub async fn expire_multipart_uploads(uploads: MultipartUploads, wall: fn() -> W
     }
     loop {
         for upload in uploads.store.multiparts().await.unwrap_or_default() {
+            // This removes an upload whose bucket is gone. One without a readable plan expires like any other.
+            drop(uploads.plan(&upload).await);
             if upload.touched().await.is_ok_and(|touched| touched + ABANDONED < SystemTime::UNIX_EPOCH + Duration::from_millis(wall().0))
                 && let Err(error) = uploads.remove(&upload).await
             {

@@ -10,7 +10,7 @@
 //! 4. An unfinished upload and its parts count towards the quotas of the bucket and the key.
 //! 5. Each unfinished upload holds a permit of the client that began it. The plan on disk names that client, so a
 //!    restart does not reset its share.
-//! 6. An upload completes only into the bucket in which it began, not into a later one of the same name.
+//! 6. An upload ends with the bucket in which it began. It never completes into a later one of the same name.
 //!
 //! An upload that receives no part for a week is removed by [`crate::jobs`].
 
@@ -106,6 +106,7 @@ impl MultipartUploads {
         media_type: String,
         begun: WallTime,
     ) -> Result<UploadId, Error> {
+        self.blobs.check_accepted().await?;
         self.blobs.check_place(0).await?;
         let charged_to = match client {
             Client::Key(key) => Some(ChargedKey { key, is_presigned: false }),
@@ -196,10 +197,21 @@ impl MultipartUploads {
         writing.await.map_err(|_| Error::Stopped)?.map_err(upload_error)
     }
 
+    /// The plan of an upload. If its bucket has been removed, this removes the upload instead. This node knew the
+    /// bucket when the upload began, so it needs no barrier to be sure.
+    pub async fn plan(&self, upload: &Multipart) -> Result<Plan, Error> {
+        let plan = upload.plan().await.map_err(upload_error)?;
+        if self.buckets.bucket(&plan.object.bucket)?.is_some_and(|bucket| bucket.incarnation == plan.incarnation) {
+            return Ok(plan);
+        }
+        self.remove(upload).await.map_err(upload_error)?;
+        Err(Error::UnknownUpload)
+    }
+
     /// The upload with that id, if it is for that key. An author without the write right finds only its own uploads.
     pub async fn find(&self, author: &Principal, id: &str, bucket: &str, key: &str) -> Result<(Multipart, Plan), Error> {
         let upload = self.store.multipart(UploadId::read(id)?.upload);
-        let plan = upload.plan().await.map_err(upload_error)?;
+        let plan = self.plan(&upload).await?;
         let began = |issued: &IssuedKey| plan.charged_to.as_ref().is_some_and(|charged| charged.key == issued.id.0);
         let may_touch = author.issued_key().is_none_or(|issued| began(issued) || issued.scope.allows(Right::Write, bucket, key));
         if may_touch && plan.object.bucket == bucket && plan.object.key == key { Ok((upload, plan)) } else { Err(Error::UnknownUpload) }
@@ -252,9 +264,10 @@ impl MultipartUploads {
         join: impl Future<Output = Result<Arrived, Error>> + Send + 'static,
     ) -> Result<Completed, Error> {
         self.blobs.check_size(size)?;
+        let joining = upload.begin_joining();
         let (permit, uploads) = (self.blobs.admit(client, size).await?, self.clone());
         let work = self.tasks.spawn(async move {
-            let _held = (lock, permit);
+            let _held = (lock, permit, joining);
             let bucket = RequiredBucket::Incarnation(upload.plan().await.map_err(upload_error)?.incarnation);
             let mut arrived = join.await?;
             let metadata = &mut Arc::make_mut(arrived.object.get_or_insert_default()).system_metadata;

@@ -74,6 +74,12 @@ impl Store {
         self.shared.unfinished.lock().of_bucket(bucket)
     }
 
+    /// How many unfinished multipart uploads this node holds, and their bytes.
+    pub fn unfinished_uploads(&self) -> (usize, u64) {
+        let unfinished = self.shared.unfinished.lock();
+        (unfinished.uploads.len(), unfinished.buckets.values().sum())
+    }
+
     /// The usage of a bucket including its unfinished uploads, and of each destination, all as of the same moment.
     pub fn occupancy(
         &self,
@@ -174,6 +180,8 @@ pub(crate) struct Unfinished {
     uploads: BTreeMap<Uuid, (String, BTreeMap<u16, u64>)>,
     /// The sum of these costs for each bucket that has any.
     buckets: BTreeMap<String, u64>,
+    /// The same for each upload whose parts are being joined.
+    joining: BTreeMap<Uuid, u64>,
 }
 
 impl Unfinished {
@@ -192,6 +200,7 @@ impl Unfinished {
 
     /// Stops counting the plan and the present parts of an upload.
     pub(crate) fn clear(&mut self, id: Uuid) {
+        self.joining.remove(&id);
         let numbers: Vec<u16> = self.costs(id).map(|(number, _)| number).collect();
         numbers.into_iter().for_each(|number| self.set(id, number, 0));
     }
@@ -200,6 +209,20 @@ impl Unfinished {
     pub(crate) fn remove(&mut self, id: Uuid) {
         self.clear(id);
         self.uploads.remove(&id);
+    }
+
+    /// Notes that the parts of an upload are being joined, or no longer are.
+    pub(crate) fn set_joining(&mut self, id: Uuid, is_joining: bool) {
+        if is_joining {
+            self.joining.insert(id, self.costs(id).map(|(_, cost)| cost).sum());
+        } else {
+            self.joining.remove(&id);
+        }
+    }
+
+    /// The bytes that count for the node's space. Parts that are being joined do not, because their object does.
+    pub(crate) fn space(&self) -> u64 {
+        self.buckets.values().sum::<u64>().saturating_sub(self.joining.values().sum())
     }
 
     fn costs(&self, id: Uuid) -> impl Iterator<Item = (u16, u64)> {

@@ -9,6 +9,8 @@
 //!    absent.
 //! 2. Parts are not replicated. Other nodes learn only about the completed object.
 //! 3. Reading a part verifies its hash, and ends with an error if the part is corrupt.
+//! 4. Parts count for the node's space, except while they are joined. Otherwise no upload could be larger than half of
+//!    the space.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,9 +25,9 @@ use gossip_cdn_protocol::{ContentHash, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::Store;
 use super::bucket_usage::{RECORD_OVERHEAD, Unfinished, record_cost};
 use super::folder::{TempFile, make_dir};
+use super::{Booking, Store};
 
 /// Bytes that are written or read at once. Clients send some ten parts of each upload at the same time.
 const BLOCK: usize = 256 << 10;
@@ -90,6 +92,16 @@ pub struct PartWriter {
     hasher: blake3::Hasher,
     /// The bytes after those, at most a block.
     collected: Vec<u8>,
+    booking: Booking,
+}
+
+/// Exempts the parts of an upload from the node's space, until it is dropped.
+struct Joining(Multipart);
+
+impl Drop for Joining {
+    fn drop(&mut self) {
+        self.0.store.shared.unfinished.lock().set_joining(self.0.id, false);
+    }
 }
 
 impl Store {
@@ -144,7 +156,8 @@ impl Multipart {
     pub async fn write_part(&self) -> io::Result<Box<PartWriter>> {
         let store = self.store.clone();
         let file = blocking(move || store.shared.folder.temporary()).await?;
-        Ok(Box::new(PartWriter { upload: self.clone(), file, hasher: blake3::Hasher::new(), collected: Vec::with_capacity(BLOCK) }))
+        let (collected, booking) = (Vec::with_capacity(BLOCK), Booking::new(&self.store.shared));
+        Ok(Box::new(PartWriter { upload: self.clone(), file, hasher: blake3::Hasher::new(), collected, booking }))
     }
 
     /// At most `limit` parts after that number, in order.
@@ -176,6 +189,12 @@ impl Multipart {
         })
     }
 
+    /// Lets the object that is made from the parts use their share of the node's space, until the result is dropped.
+    pub fn begin_joining(&self) -> impl Send + use<> {
+        self.store.shared.unfinished.lock().set_joining(self.id, true);
+        Joining(self.clone())
+    }
+
     /// Stops counting the upload in the usage of the bucket, because the completed object counts instead.
     pub fn mark_completed(&self) {
         self.store.shared.unfinished.lock().clear(self.id);
@@ -205,7 +224,7 @@ impl PartWriter {
     pub async fn write(mut self: Box<Self>, mut bytes: &[u8]) -> io::Result<Box<Self>> {
         while let Some((head, rest)) = bytes.split_at_checked(BLOCK - self.collected.len()) {
             self.collected.extend_from_slice(head);
-            self.upload.store.shared.make_room().await?;
+            self.booking.extend(BLOCK as u64).await?;
             self = blocking(move || self.spill().map(|()| self)).await?;
             bytes = rest;
         }
@@ -220,6 +239,7 @@ impl PartWriter {
 
     /// Makes the part durable. It replaces an earlier one of that number.
     pub async fn finish(mut self: Box<Self>, number: u16, written: WallTime, system_metadata: BTreeMap<String, String>) -> io::Result<()> {
+        self.booking.extend(self.collected.len() as u64).await?;
         blocking(move || {
             self.spill()?;
             let (size, hash) = (self.hasher.count(), ContentHash(self.hasher.finalize().into()));
