@@ -38,6 +38,9 @@ pub struct DrainArgs {
     /// Cancel the drain: the node accepts uploads and keeps copies again
     #[arg(long)]
     undo: bool,
+    /// Drain the node although multipart uploads that began there are unfinished. They cannot be completed afterwards
+    #[arg(long, conflicts_with = "undo")]
+    force: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -67,8 +70,11 @@ pub(crate) async fn settings(screen: &Screen, SettingsArgs { changes, json, conn
     Ok(Tally::default())
 }
 
-pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: DrainArgs) -> Outcome {
+pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, force, connection }: DrainArgs) -> Outcome {
     let client = connection.admin().await?;
+    if !undo && !force {
+        check_uploads(&client.json("/-/placement").await?)?;
+    }
     let mut shown = change(&client, &[("drain", Some((!undo).to_string()))]).await?;
     if undo {
         return Ok(Tally::default());
@@ -87,8 +93,35 @@ pub(crate) async fn drain(screen: &Screen, DrainArgs { undo, connection }: Drain
         tokio::time::sleep(ASK).await;
         shown = client.json("/-/placement").await?;
     }
-    screen.line(&format!("{} holds no more copies, and can be shut down", client.node))?;
+    if let damaged @ 1.. = number(&shown, "damaged") {
+        return Err(CommandError::Failed(format!(
+            "{damaged} files could not be moved, because their copies on this node are damaged and no live node has another. Start the \
+             nodes that are down, or upload or delete these files; `gossip-cdn ls --lost` and `gossip-cdn ls --at-risk` list them"
+        )));
+    }
+    match unfinished(&shown) {
+        None => screen.line(&format!("{} holds no more copies, and can be shut down", client.node))?,
+        Some(uploads) if force => screen.line(&format!("{} holds no more copies, but shutting it down ends {uploads}", client.node))?,
+        // An upload has begun just before the drain.
+        Some(_) => check_uploads(&shown)?,
+    }
     Ok(Tally::default())
+}
+
+/// Describes the unfinished multipart uploads of the node, if it has any.
+fn unfinished(shown: &Value) -> Option<String> {
+    let count = number(shown, "unfinished_uploads");
+    (count > 0).then(|| format!("{count} unfinished multipart uploads ({})", bytes(number(shown, "unfinished_bytes"))))
+}
+
+/// Fails if a drain would end multipart uploads.
+fn check_uploads(shown: &Value) -> Result<(), CommandError> {
+    let Some(uploads) = unfinished(shown) else { return Ok(()) };
+    let undo = if shown["draining"] == true { "run `gossip-cdn drain --undo` and " } else { "" };
+    Err(CommandError::Failed(format!(
+        "this node holds the parts of {uploads}, which a drain would lose: {undo}let their clients complete or abort them, or give \
+         them up with --force"
+    )))
 }
 
 /// Why a drain cannot end without an operator.

@@ -4,10 +4,10 @@
 //! protocol core), and the transfer worker, which fetches payloads from peers. The writer starts another thread for
 //! each checkpoint, and the log has a thread of its own.
 //!
-//! A graceful shutdown has these steps, in order. Event streams are closed. Requests that are waiting for other nodes,
-//! for example for more copies, get their response; ordered writes under way get two seconds to finish. The server
-//! stops accepting connections. Requests in flight finish, and then pending commits finish. The core tells other nodes
-//! that this node is leaving. Finally, the store is closed.
+//! After a signal, a node first waits for its load balancers, its requests and its copies ([`Shutdown`]). It then stops
+//! in these steps. Requests that are waiting for other nodes, for example for more copies, get their response; ordered
+//! writes under way get two seconds to finish. The server stops accepting connections. The remaining requests finish,
+//! and then pending commits finish. The core tells other nodes that this node is leaving. Finally, the store is closed.
 
 pub mod acme;
 mod address;
@@ -48,7 +48,7 @@ use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::auth::LinkAliases;
-use gossip_cdn_service::multipart::MultipartUploads;
+use gossip_cdn_service::shutdown::Shutdown;
 use gossip_cdn_service::{Service, Settings, jobs};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Trimmer, Writer};
 use rustls::server::{CertificateType, ClientHello};
@@ -61,8 +61,8 @@ use crate::acme::{Renewed, Renewer};
 use crate::address::{Advertised, Contacts};
 use crate::config::{LISTEN, NodeConfig};
 
-/// How long requests in flight may take after a stop was requested.
-const DRAIN: Duration = Duration::from_secs(10);
+/// How long the remaining requests may take after the server has stopped accepting connections.
+const DRAIN: Duration = Duration::from_secs(5);
 
 /// How long commits in flight may take: a few fsyncs of a slow disk.
 const COMMITS: Duration = Duration::from_secs(3);
@@ -134,6 +134,7 @@ pub struct RunningNode {
     pub address: SocketAddr,
     server: ServerHandle,
     streams: Streams,
+    shutdown: Shutdown,
     driver: Handle,
     ended: oneshot::Receiver<()>,
     tasks: TaskTracker,
@@ -190,6 +191,14 @@ impl RunningNode {
         fault.unwrap_or_else(|| StoreError("the protocol thread or the store's writer thread has stopped".to_owned()))
     }
 
+    /// Waits for load balancers, requests and copies, or until another signal arrives.
+    async fn prepare_to_stop(&self) {
+        match gossip_cdn_server::signals::shutdown() {
+            Ok(second_signal) => Box::pin(self.shutdown.prepare(|| self.streams.end(), second_signal)).await,
+            Err(error) => tracing::warn!("cannot listen for a second signal, so the node stops without waiting: {error}"),
+        }
+    }
+
     /// Stops the node: connections, commits, farewells, the store, in this order.
     pub async fn stop(self) {
         self.streams.end();
@@ -227,6 +236,9 @@ pub async fn run_node(config: NodeConfig, announce: impl FnOnce(&RunningNode)) -
         () = &mut shutdown => None,
         fault = node.failed() => Some(fault),
     };
+    if fault.is_none() {
+        node.prepare_to_stop().await;
+    }
     node.stop().await;
     fault.map_or(Ok(()), |fault| Err(fault.into()))
 }
@@ -300,7 +312,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
         spawn_on(&arbiters[0].handle(), move || renewer.run());
     }
     tracing::info!(node = %id, %address, advertised = %advertised.url, open_files, "serving");
-    Ok(RunningNode { id, address, server, streams, driver: handle, ended, tasks, arbiters, store, writer })
+    Ok(RunningNode { id, address, server, streams, shutdown, driver: handle, ended, tasks, arbiters, store, writer })
 }
 
 /// The admin key of a locked node. A node whose disk is full starts without one, because it can still serve reads.
@@ -437,7 +449,7 @@ fn serve(
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
-) -> Result<(ServerHandle, Streams, MultipartUploads), StartError> {
+) -> Result<(ServerHandle, Streams, Service), StartError> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let (advertised, max_waiting) = (settings.address.clone(), settings.max_requests);

@@ -18,6 +18,12 @@ pub struct PlacementResponse {
     pub kept_bytes: u64,
     /// The size of this node's cache, in bytes.
     pub cached_bytes: u64,
+    /// The number of unfinished multipart uploads whose parts are on this node.
+    pub unfinished_uploads: usize,
+    /// The size of their parts, in bytes. They count for `space`.
+    pub unfinished_bytes: u64,
+    /// During a drain: the number of payloads that were found damaged on this node, and that no live node has.
+    pub damaged: usize,
     /// The number of under-replicated payloads that this node stores or should store. At most 16,384 are counted.
     pub short: usize,
     /// The number of payloads in the repair queue, waiting for a transfer or a replica check. At most 16,384 are

@@ -32,6 +32,7 @@ pub use self::put::Arrived;
 pub use self::write::{Copies, WriteOptions};
 use crate::barriers::Barriers;
 use crate::quota::Quotas;
+use crate::shutdown::RecentUploads;
 
 /// The blob operations of a node.
 #[derive(Clone)]
@@ -44,6 +45,7 @@ pub struct Blobs {
     pub(crate) uploads: Pool,
     pub(crate) barriers: Barriers,
     undecided: names::UndecidedRequests,
+    pub(crate) recent: RecentUploads,
     /// The quotas that writes are checked against.
     pub quotas: Quotas,
     /// The counters of the traffic.
@@ -87,6 +89,7 @@ impl Blobs {
             uploads: Pool::new(limits.max_uploads),
             limits,
             undecided: Default::default(),
+            recent: RecentUploads::default(),
             counts: Arc::default(),
         }
     }

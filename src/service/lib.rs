@@ -33,6 +33,7 @@ pub mod preconditions;
 pub mod quota;
 pub mod read;
 mod settings;
+pub mod shutdown;
 
 use std::sync::Arc;
 
@@ -47,10 +48,11 @@ use self::barriers::Barriers;
 use self::blobs::Blobs;
 use self::buckets::Buckets;
 pub use self::error::{Error, ErrorKind};
-use self::health::{DataHealth, Surveyor};
+use self::health::{DataHealth, FileChecker};
 use self::multipart::MultipartUploads;
 use self::pools::Pools;
 pub use self::settings::Settings;
+use self::shutdown::Shutdown;
 
 /// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`.
 pub struct Service {
@@ -70,12 +72,14 @@ pub struct Service {
     pub buckets: Buckets,
     /// The multipart uploads that began at this node.
     pub multipart: MultipartUploads,
-    /// The census of the files' copies.
+    /// Counts the copies of all files.
     pub health: DataHealth,
     /// The caches and counters of authentication.
     pub auth: Arc<AuthState>,
     /// The limits on requests, buffered bodies, zip archives and event streams.
     pub pools: Pools,
+    /// The steps before the node stops.
+    pub shutdown: Shutdown,
     /// Reads the wall clock.
     pub wall: fn() -> WallTime,
 }
@@ -92,10 +96,10 @@ impl Service {
     ) -> impl Fn() -> Self + Clone + Send {
         let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
         let buckets = Buckets::new(store.clone(), blobs.clone());
-        let health = DataHealth::new(Surveyor { store: store.clone(), driver: driver.clone(), owner: buckets.owner, wall }, tasks.clone());
+        let health = DataHealth::new(FileChecker { store: store.clone(), driver: driver.clone(), owner: buckets.owner, wall }, tasks.clone());
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
-        let settings = Arc::new(settings);
+        let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
         move || Self {
             peers: Peers::new(&own_key(&store)),
             store: store.clone(),
@@ -108,6 +112,7 @@ impl Service {
             health: health.clone(),
             auth: Arc::clone(&auth),
             pools: pools.clone(),
+            shutdown: shutdown.clone(),
             wall,
         }
     }

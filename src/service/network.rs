@@ -8,7 +8,11 @@ use gossip_cdn_protocol::{Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;
 
+use crate::shutdown::describe_payload;
 use crate::{Error, Service};
+
+/// Most damaged payloads whose other copies are counted.
+const MAX_DAMAGED: usize = 4096;
 
 impl Service {
     /// The owner of that name. Fails with [`Error::UnknownPath`] if it has no node that is still a member.
@@ -51,7 +55,18 @@ impl Service {
 
     /// The replication settings, the capacity of each node, and what this node keeps.
     pub async fn placement(&self) -> Result<PlacementResponse, Error> {
-        Ok(self.driver.look(|node, _| shown(node)).await?)
+        let placement = self.driver.look(|node, _| shown(node)).await?;
+        let damaged = if placement.draining { self.damaged_without_copy().await? } else { 0 };
+        Ok(PlacementResponse { damaged, ..placement })
+    }
+
+    /// How many payloads were found damaged here, and are kept by no live node.
+    async fn damaged_without_copy(&self) -> Result<usize, Error> {
+        let mut payloads = Vec::new();
+        for hash in self.store.damaged(MAX_DAMAGED)? {
+            payloads.extend(describe_payload(&self.store, hash)?.map(|(payload, _)| payload));
+        }
+        Ok(self.driver.count(&payloads).await?.copies.into_iter().filter(|copies| *copies == 0).count())
     }
 }
 
@@ -59,7 +74,7 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
     let (PlacementStatus { settings, candidates, short, open, is_sweeping }, store) = (node.placement(), node.records().store());
     let others =
         || candidates.iter().filter(|candidate| candidate.id != node.id() && candidate.offer.gives()).map(|candidate| candidate.owner);
-    let usage = store.usage();
+    let (usage, (unfinished_uploads, unfinished_bytes)) = (store.usage(), store.unfinished_uploads());
     PlacementResponse {
         copies: settings.copies.to_string(),
         away: settings.away,
@@ -67,10 +82,13 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
         kept: usage.payloads.saturating_sub(usage.cached),
         kept_bytes: usage.payload_bytes.saturating_sub(usage.cached_bytes),
         cached_bytes: usage.cached_bytes,
+        unfinished_uploads,
+        unfinished_bytes,
+        damaged: 0,
         short,
         open,
         sweeping: is_sweeping,
-        draining: candidates.iter().any(|candidate| candidate.id == node.id() && !candidate.offer.gives()),
+        draining: node.is_draining(),
         copies_elsewhere: (1..=u8::MAX.into()).take_while(|copies| suffice(others(), *copies)).count(),
         object_store: usage.remote.map(|remote_tier| ObjectStoreResponse {
             bytes: remote_tier.bytes,

@@ -4,6 +4,8 @@
 //! unfinished multipart uploads in [`crate::multipart`].
 
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::link::{Creator, LINK_BIT};
@@ -31,6 +33,8 @@ pub struct Pools {
     bodies: Pool,
     zips: Pool,
     streams: Pool,
+    /// The node is stopping, and admits no more requests.
+    is_closed: Arc<AtomicBool>,
 }
 
 impl Pools {
@@ -40,12 +44,25 @@ impl Pools {
             bodies: Pool::new(MAX_BUFFERED),
             zips: Pool::new(MAX_ZIPS),
             streams: Pool::new(if settings.is_locked { MAX_STREAMS } else { usize::MAX }),
+            is_closed: Arc::default(),
         }
     }
 
     /// Admits a request. The caller holds the permit until the response has been sent.
     pub fn admit_request(&self, client: Client) -> Result<Permit, Error> {
-        self.requests.take(client, 1).ok_or_else(|| busy(1, "requests in progress (--max-connections)"))
+        // The permit is taken first, so that a node that stops either counts a request or refuses it.
+        let permit = self.requests.take(client, 1).ok_or_else(|| busy(1, "requests in progress (--max-connections)"))?;
+        if self.is_closed.load(Ordering::SeqCst) { Err(Error::Stopped) } else { Ok(permit) }
+    }
+
+    /// Refuses all further requests.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    /// How many requests are in progress.
+    pub(crate) fn requests_running(&self) -> usize {
+        self.requests.used()
     }
 
     /// Reserves memory for a request body, before the body is read.
@@ -71,7 +88,7 @@ fn busy(seconds: u32, what: &str) -> Error {
 impl Service {
     /// All pools, with their names in the metrics.
     pub fn all_pools(&self) -> [(&'static str, &Pool); 6] {
-        let Pools { requests, bodies, zips, streams } = &self.pools;
+        let Pools { requests, bodies, zips, streams, .. } = &self.pools;
         [
             ("requests", requests),
             ("uploads", &self.blobs.uploads),

@@ -15,5 +15,6 @@ mod placement;
 mod readiness;
 mod recovery;
 mod second_copy;
+mod shutdown;
 mod strong;
 mod transfers;

@@ -85,6 +85,7 @@ impl Blobs {
     /// Admits an upload of `bytes` bytes, as far as its length is known. The caller holds the permit until they are
     /// here.
     pub async fn admit(&self, client: Client, bytes: u64) -> Result<Permit, Error> {
+        self.check_accepted().await?;
         self.await_room(bytes).await?;
         if bytes > UNASKED_MAX {
             self.check_place(bytes).await?;
@@ -234,6 +235,9 @@ impl Blobs {
             && let Err(error) = self.store.save_ahead(payload.hash).await
         {
             tracing::debug!(%error, "cannot save the bytes of a repeated upload");
+        }
+        if written.copies <= 1 {
+            self.recent.push(payload.hash);
         }
         self.counts.uploads.inc();
         self.counts.uploaded_bytes.inc_by(payload.size);

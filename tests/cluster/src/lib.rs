@@ -106,7 +106,8 @@ impl Server {
         self.ended()
     }
 
-    fn ended(&mut self) -> ExitStatus {
+    /// Waits until it has ended.
+    pub fn ended(&mut self) -> ExitStatus {
         let status = self.child.wait().unwrap();
         self.running = None;
         status
