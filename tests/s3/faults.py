@@ -1,4 +1,4 @@
-"""Three nodes behind HAProxy, and the faults that `applications.py` subjects its clients to."""
+"""Three nodes behind HAProxy, and the faults that `applications.py` subjects its clients to. `rolling.py` uses them too."""
 
 from namespaces import add_address
 
