@@ -88,7 +88,11 @@ fn majority(detail: &str, status: &Value, members: &Value) -> Finding {
     } else if status["synchronised"] == false {
         Finding::unknown(CHECK, format!("{detail}; the node is fetching the writes and messages that it missed"))
     } else if alive < all && alive <= all / 2 + 1 {
-        let remedy = "start the voters that are down. If one is permanently gone, run `gossip-cdn forget ID` so that it can be replaced";
+        let remedy = if alive + count("forgotten") + count("expelled") == all {
+            "wait: a node that was removed loses its vote after it has been offline for a minute"
+        } else {
+            "start the voters that are down. If one is permanently gone, run `gossip-cdn forget ID` so that it can be replaced"
+        };
         Finding::warning(CHECK, format!("{detail}: if one more voter stops, strong buckets and messages stop too"), remedy)
     } else {
         Finding::fine(CHECK, detail)
@@ -148,6 +152,15 @@ mod tests {
         ] {
             assert_eq!(finding.verdict, verdict, "{finding:?}");
             assert_eq!(finding.remedy.is_some(), matches!(verdict, Verdict::Warning | Verdict::Fault), "{finding:?}");
+        }
+    }
+
+    #[test]
+    fn a_voter_that_is_forgotten_already_only_needs_time() {
+        let status = json!({"epoch": {"history": "h", "voters": ["a", "b", "c"]}, "history": {"messages": 0, "pending": 0}});
+        for (state, remedy) in [("dead", "start the voters"), ("forgotten", "wait"), ("expelled", "wait")] {
+            let members = json!({"members": [{"id": "a", "state": "alive"}, {"id": "b", "state": "alive"}, {"id": "c", "state": state}]});
+            assert!(history(Ok(&status), Ok(&members)).remedy.unwrap().starts_with(remedy), "{state}");
         }
     }
 
