@@ -18,10 +18,11 @@ use actix_web::http::header;
 use actix_web::web::Bytes;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::calls::Target;
-use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
+use gossip_cdn_protocol::{NodeId, WallTime};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::multipart::{UploadId, upload_error};
+use gossip_cdn_service::network::Home;
 use tokio::time::Instant;
 
 use super::Call;
@@ -45,16 +46,6 @@ const MAX_ANSWER: usize = 32 << 20;
 /// The key of an upload, its id, and when it began.
 type ListedUpload = (String, String, WallTime);
 
-/// The state of the node where an upload began.
-enum Home {
-    Running(Target),
-    /// It may return in a moment.
-    Away,
-    Forgotten,
-    /// It belongs to another owner, or this node has not heard of it yet.
-    Unknown,
-}
-
 /// Passes the request on if the upload is at another node. The call then has its answer, and the failure stops `s3s`.
 /// `completes` has the bucket and the key, if the request is a completion.
 pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str)>) -> Result<(), ApiError> {
@@ -70,7 +61,7 @@ pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str
     let until = Instant::now() + RETURN_TIMEOUT;
     let answer = loop {
         let may_wait = Instant::now() < until;
-        match home_of(call, node, may_wait).await? {
+        match call.service.home_of(node, may_wait).await? {
             Home::Running(target) => match forward(call, node, target).await {
                 None if matches!(is_completed().await, Ok(true)) => return Ok(()),
                 None if completes.is_some() => return Err(Error::Undecided.into()),
@@ -88,21 +79,6 @@ pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str
         "The node {node}, which holds this multipart upload, is not responding. Try again, or \
         start a new upload."
     ))
-}
-
-/// If the request may not wait any longer, any live node counts as running: one that is catching up can store a part.
-async fn home_of(call: &Call, node: NodeId, may_wait: bool) -> Result<Home, Error> {
-    let service = &call.service;
-    if let Some(target) = service.own_nodes(Some(node)).await?.pop() {
-        let is_running = !may_wait || service.peers.is_running(service.store.identity().id, &target).await;
-        return Ok(if is_running { Home::Running(target) } else { Home::Away });
-    }
-    let home = service.driver.look(move |core, _| match core.membership().member(node) {
-        Some(member) if member.state == MemberState::Forgotten => Home::Forgotten,
-        Some(_) if core.membership().is_own(node) => Home::Away,
-        Some(_) | None => Home::Unknown,
-    });
-    Ok(home.await?)
 }
 
 /// The answer of that node; `None` if it gives none, or dies meanwhile.

@@ -15,7 +15,7 @@
 //! | [`pools`] | the limited resources that clients share |
 //! | [`network`] | queries about other nodes, replication and capacity |
 //! | [`health`] | whether the files of the whole network have their copies |
-//! | [`shutdown`] | what a node waits for before it stops |
+//! | [`readiness`], [`shutdown`] | whether a node is fit to serve; what it waits for before it stops |
 
 pub mod auth;
 pub mod barriers;
@@ -32,6 +32,7 @@ pub mod pools;
 pub mod preconditions;
 pub mod quota;
 pub mod read;
+pub mod readiness;
 mod settings;
 pub mod shutdown;
 
@@ -96,7 +97,8 @@ impl Service {
     ) -> impl Fn() -> Self + Clone + Send {
         let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
         let buckets = Buckets::new(store.clone(), blobs.clone());
-        let health = DataHealth::new(FileChecker { store: store.clone(), driver: driver.clone(), owner: buckets.owner, wall }, tasks.clone());
+        let health =
+            DataHealth::new(FileChecker { store: store.clone(), driver: driver.clone(), owner: buckets.owner, wall }, tasks.clone());
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));

@@ -4,7 +4,7 @@ use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::rendezvous::{Candidate, suffice};
-use gossip_cdn_protocol::{Node, NodeId, Store as _};
+use gossip_cdn_protocol::{MemberState, Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;
 
@@ -13,6 +13,19 @@ use crate::{Error, Service};
 
 /// Most damaged payloads whose other copies are counted.
 const MAX_DAMAGED: usize = 4096;
+
+/// The state of the node where a multipart upload began.
+#[derive(Debug)]
+pub enum Home {
+    /// It can take a request.
+    Running(Target),
+    /// It is down, stopping or starting, and may return in a moment.
+    Away,
+    /// It will not return.
+    Forgotten,
+    /// It belongs to another owner, or this node has not heard of it yet.
+    Unknown,
+}
 
 impl Service {
     /// The owner of that name. Fails with [`Error::UnknownPath`] if it has no node that is still a member.
@@ -32,6 +45,21 @@ impl Service {
             live.filter(|id| members.is_own(*id) && only.is_none_or(|only| only == *id)).filter_map(|id| members.target(id)).collect()
         });
         Ok(targets.await?)
+    }
+
+    /// The state of the node that has a multipart upload. If the request may not wait any longer, any live node counts
+    /// as running, because one that is catching up can store a part.
+    pub async fn home_of(&self, id: NodeId, may_wait: bool) -> Result<Home, Error> {
+        if let Some(target) = self.own_nodes(Some(id)).await?.pop() {
+            let is_running = !may_wait || self.peers.is_running(self.store.identity().id, &target).await;
+            return Ok(if is_running { Home::Running(target) } else { Home::Away });
+        }
+        let home = self.driver.look(move |node, _| match node.membership().member(id) {
+            Some(member) if member.state == MemberState::Forgotten => Home::Forgotten,
+            Some(_) if node.membership().is_own(id) => Home::Away,
+            Some(_) | None => Home::Unknown,
+        });
+        Ok(home.await?)
     }
 
     /// How many nodes keep each payload; `None` if all do.

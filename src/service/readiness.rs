@@ -1,0 +1,110 @@
+//! Decides whether this node is fit to serve clients, from the state of its core and its disk.
+
+use std::time::Duration;
+
+use gossip_cdn_protocol::io::Status;
+use gossip_cdn_protocol::node::{Acceptance, STARTUP_WAIT};
+use gossip_cdn_protocol::{Node, Now, Store as _};
+use gossip_cdn_store::Store;
+
+use crate::{Error, Service};
+
+/// A disk that takes longer for one write or read counts as hanging. A guess: a busy one needs a second or two.
+const MAX_DISK_DELAY: Duration = Duration::from_secs(10);
+
+/// What the readiness of a node depends on.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Signs {
+    is_starting: bool,
+    /// No live member has been heard since the start.
+    is_alone: bool,
+    is_pending: bool,
+    is_refused: bool,
+    is_hanging: bool,
+    is_full: bool,
+    /// It gives no space, so it serves current data but accepts no uploads.
+    pub is_draining: bool,
+    lacks_records: bool,
+    awaits_reconciliation: bool,
+    /// It has yet to hear from the voters, or to join the history of the nodes that it expects to meet.
+    awaits_news: bool,
+}
+
+impl Service {
+    /// The signs of this node, which has been running for `uptime`.
+    pub async fn readiness(&self, uptime: Duration) -> Result<Signs, Error> {
+        // The core reads from the disk, so it hangs with it.
+        let signs = tokio::time::timeout(MAX_DISK_DELAY, Signs::read(self, uptime)).await;
+        signs.unwrap_or(Ok(Signs { is_hanging: true, ..Signs::default() }))
+    }
+}
+
+impl Signs {
+    async fn read(service: &Service, uptime: Duration) -> Result<Self, Error> {
+        let signs = service.driver.look(move |node, now| Self::of(node, now, uptime)).await??;
+        Ok(Self { is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
+    }
+
+    fn of(node: &Node<Store>, now: Now, uptime: Duration) -> Result<Self, Error> {
+        let Status { history, live_members, bootstraps, .. } = node.status(now)?;
+        let expects_others = node.network().is_some() || live_members > 1 || bootstraps.values().any(|joined| *joined != Some(false));
+        // A node without a history has no log that it could fall behind, and one without peers misses no gossip.
+        let drops_records = node.has_other_members() && !node.records().store().has_room(0);
+        Ok(Self {
+            is_starting: uptime < STARTUP_WAIT,
+            is_alone: node.is_cut_off(),
+            is_pending: node.acceptance() == Acceptance::Pending,
+            is_refused: node.acceptance() == Acceptance::Refused,
+            is_hanging: false,
+            is_full: drops_records || history.founding.is_some() && !history.has_room,
+            is_draining: node.is_draining(),
+            lacks_records: history.lacks_records,
+            awaits_reconciliation: node.awaits_reconciliation(),
+            awaits_news: if history.founding.is_some() { !history.synchronised } else { expects_others },
+        })
+    }
+
+    /// Why the node cannot serve current data: a code and a sentence.
+    pub fn obstacle(self) -> Option<(&'static str, String)> {
+        let is_behind = self.awaits_reconciliation
+            || self.is_starting && (self.awaits_news || self.lacks_records)
+            || self.lacks_records && !self.is_alone;
+        let (code, why) = if self.is_refused || self.is_pending {
+            let (_, code, why) = if self.is_refused { Error::Refused } else { Error::NotAdmitted }.describe();
+            return Some((code, why));
+        } else if self.is_hanging {
+            ("disk-hangs", "The disk of this node has not responded for ten seconds, so its data may be outdated.")
+        } else if self.is_full {
+            ("behind-full-disk", "The disk of this node is too full to apply new writes, so its data may be outdated.")
+        } else if is_behind {
+            ("catching-up", "This node is catching up with the others.")
+        } else {
+            return None;
+        };
+        Some((code, why.to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_waits_for_a_source_that_answers_but_for_others_only_after_its_start() {
+        let healthy = Signs::default();
+        for (signs, is_ready) in [
+            (Signs { is_starting: true, ..healthy }, true),
+            (Signs { is_starting: true, awaits_news: true, ..healthy }, false),
+            (Signs { awaits_news: true, ..healthy }, true),
+            (Signs { lacks_records: true, ..healthy }, false),
+            (Signs { lacks_records: true, is_alone: true, is_starting: true, ..healthy }, false),
+            (Signs { lacks_records: true, is_alone: true, ..healthy }, true),
+            (Signs { awaits_reconciliation: true, ..healthy }, false),
+            (Signs { is_refused: true, ..healthy }, false),
+            (Signs { is_hanging: true, ..healthy }, false),
+            (Signs { is_full: true, ..healthy }, false),
+        ] {
+            assert_eq!(signs.obstacle().is_none(), is_ready, "{signs:?}");
+        }
+    }
+}
