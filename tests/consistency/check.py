@@ -85,7 +85,8 @@ def gaps(requests, kinds, acted):
 
 
 def check(cluster, network, arguments):
-    faults, workload = Faults(cluster, network, random.Random(arguments.seed)), Workload(cluster.nodes, arguments.rate)
+    workload = Workload(cluster.nodes, arguments.rate)
+    faults = Faults(cluster, network, workload, random.Random(arguments.seed))
     problems = []
     try:
         with workload:

@@ -25,8 +25,8 @@ def _probe(node):
 
 
 class Faults:
-    def __init__(self, cluster, network, chance):
-        self.cluster, self.network, self.chance, self.acted = cluster, network, chance, Counter()
+    def __init__(self, cluster, network, workload, chance):
+        self.cluster, self.network, self.workload, self.chance, self.acted = cluster, network, workload, chance, Counter()
 
     def kill(self):
         """Crashes a minority, or sometimes all nodes."""
@@ -88,8 +88,10 @@ class Faults:
         victim.start("--join", self.cluster.invitation)
         new_id = victim.status()["id"]
         wait_until("the new node votes", lambda: new_id in operator.status()["epoch"]["voters"])
-        for node in *others, victim:
-            wait_until(f"node {node.number} has repaired its copies", node.has_repaired)
+        # Every upload passes through the repair queues, so they are never empty while clients write.
+        with self.workload.resting():
+            for node in *others, victim:
+                wait_until(f"node {node.number} has repaired its copies", node.has_repaired)
         self.acted["disk"] += new_id != old_id
 
     def _pick(self, count):

@@ -11,6 +11,7 @@ import threading
 import uuid
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 from client import now
 from cluster import wait_until
@@ -36,6 +37,7 @@ class Workload:
         # The value that a client saw last for each folder and key. Conditions name it, so that many of them hold.
         self._seen = {}
         self._pause, self._is_over = len(nodes) * len(TIMEOUTS) / rate, threading.Event()
+        self._is_resting = False
 
     def __enter__(self):
         self._pool = ThreadPoolExecutor(len(self.nodes) * len(TIMEOUTS))
@@ -46,6 +48,13 @@ class Workload:
         self._is_over.set()
         for client in self._clients:
             client.result()
+
+    @contextmanager
+    def resting(self):
+        """The clients begin no request while this context is open."""
+        self._is_resting = True
+        yield
+        self._is_resting = False
 
     def wait_for_writes(self):
         since = now()
@@ -68,6 +77,8 @@ class Workload:
     def _run(self, node, timeout):
         client = node.client(timeout)
         while not self._is_over.wait(random.uniform(0, 2 * self._pause)):
+            if self._is_resting:
+                continue
             [kind] = random.choices(list(WEIGHTS), WEIGHTS.values())
             newest = int(now() / FOLDER_SECONDS)
             revisits = kind in ("get", "list") and random.random() < 0.1
