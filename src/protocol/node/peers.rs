@@ -341,8 +341,11 @@ impl<S: Store> Node<S> {
             }
             Purpose::Admission(peer) => {
                 if let (CallError::Refused(why), Some(target)) = (error, self.membership.target(peer)) {
-                    self.readiness.refusers.insert(peer);
-                    self.refused = Some(why.clone());
+                    // A guest must not be able to stop this node's writes.
+                    if self.membership.trusts(peer) {
+                        self.readiness.refusers.insert(peer);
+                        self.refused = Some(why.clone());
+                    }
                     self.on_refused(now, target.address, why, out);
                 }
             }

@@ -4,6 +4,7 @@
 //! 1. A refusal by one member says nothing about this node while another member answers.
 //! 2. The first reconciliation is awaited once. A node that has found itself alone does not wait again when a member
 //!    appears, because a newcomer would otherwise take the only ready node out of service.
+//! 3. An untrusted member can neither refuse this node, nor keep it waiting beyond [`STARTUP_WAIT`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub enum Acceptance {
 
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
-    /// The members whose last response was a refusal of this node's admission.
+    /// The trusted members whose last response was a refusal of this node's admission.
     pub(super) refusers: BTreeSet<NodeId>,
     /// The last persist that the first reconciliation needs; `None` until that reconciliation has ended.
     reconciled: Option<PersistId>,
@@ -87,21 +88,24 @@ impl<S: Store> Node<S> {
         self.membership.others().filter(|(member, heard)| member.state.is_live() && heard.is_some()).map(|(member, _)| member.id)
     }
 
+    fn hears_trusted_member(&self) -> bool {
+        self.answering().any(|id| self.membership.trusts(id))
+    }
+
     /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted member answers.
     pub(super) fn on_reconciled(&mut self, peer: NodeId) {
-        let is_trusted = |id| self.membership.trusts(id);
-        if self.readiness.reconciled.is_none() && (is_trusted(peer) || !self.answering().any(is_trusted)) {
+        if self.readiness.reconciled.is_none() && (self.membership.trusts(peer) || !self.hears_trusted_member()) {
             self.end_startup();
         }
     }
 
-    /// Ends the wait for the first reconciliation if there is no member to reconcile with.
+    /// Ends the wait for the first reconciliation if there is no trusted member to reconcile with.
     pub(super) fn notice_solitude(&mut self, now: Now) {
         if self.readiness.reconciled.is_some() || self.acceptance() != Acceptance::Accepted {
             return;
         }
         let is_whole_network = self.history.founding().is_some() && !self.has_other_members();
-        if is_whole_network || now.instant.since(self.started) >= STARTUP_WAIT && self.is_cut_off() {
+        if is_whole_network || now.instant.since(self.started) >= STARTUP_WAIT && !self.hears_trusted_member() {
             self.end_startup();
         }
     }

@@ -1,8 +1,8 @@
 //! Tests that `/readyz` keeps requests away from a node that is behind, and that only `/readyz?strong` needs a majority.
 
-use gossip_cdn_cluster::{Network, Node, eventually};
+use gossip_cdn_cluster::{Network, Node, alive, eventually};
 
-use crate::access::closed::run;
+use crate::access::closed::{join, run};
 
 fn is_ready(node: &Node) -> bool {
     node.get("/readyz").status == 200
@@ -77,6 +77,22 @@ fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
     restored.restart_with(&["--restored"]);
     assert_refused(&restored);
     eventually("the founder is ready", || is_ready(&founder));
+    founder.upload("a.txt", b"a");
+}
+
+#[test]
+fn a_guest_that_refuses_the_founder_does_not_stop_its_writes() {
+    let founder = Node::start(&["--closed"]);
+    let mut guest = join(&run(&founder, &["invite", "--owner", "ada"]));
+    eventually("the guest is in", || alive(&guest) == 2);
+    let file = guest.folder().join("store.json");
+    let mut format: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    format["cluster"] = "other".into();
+    std::fs::write(file, format.to_string()).unwrap();
+    guest.server.kill();
+    guest.restart_with(&["--cluster", "other"]);
+    eventually("the guest has refused", || founder.status()["refusals"].as_object().is_some_and(|refusals| !refusals.is_empty()));
+    assert!(is_ready(&founder) && founder.status()["refused"].is_null());
     founder.upload("a.txt", b"a");
 }
 

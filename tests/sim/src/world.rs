@@ -378,6 +378,11 @@ impl World {
         self.hosts[host].core.as_ref().map(|core| core.ledger().clone()).unwrap_or_default()
     }
 
+    /// Whether a host runs, and still waits for its first reconciliation.
+    pub fn awaits_reconciliation(&self, host: usize) -> bool {
+        self.hosts[host].core.as_ref().is_some_and(|core| core.awaits_reconciliation())
+    }
+
     /// The counters of a running host.
     pub fn counters(&self, host: usize) -> Counters {
         self.hosts[host].core.as_ref().map_or_else(Counters::default, Node::counters)

@@ -7,8 +7,9 @@ use std::time::Duration;
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_protocol::history::message::Channel;
 use gossip_cdn_protocol::io::{Reply, Standing};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::record::MAX_VERSIONS;
-use gossip_cdn_protocol::wire::{Request, SnapshotRequest};
+use gossip_cdn_protocol::wire::{Kind, Request, SnapshotRequest};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{Wish, World};
 
@@ -61,6 +62,25 @@ fn a_guest_with_three_times_as_many_nodes_does_not_keep_a_newcomer_waiting() {
     let newcomer = world.add();
     world.start(newcomer);
     assert_at_rest(&mut world, 30);
+}
+
+#[test]
+fn a_guest_that_never_compares_its_records_does_not_keep_a_restarted_founder_waiting() {
+    let mut world = World::calm(1, false);
+    world.close();
+    world.founds(0);
+    (0..2).for_each(|_| _ = world.add());
+    world.give_to_guest([1], OwnerId(7), false);
+    (0..2).for_each(|host| world.start(host));
+    world.run_for(10 * SECOND);
+    world.crash(0, Unsynced::KeepAll);
+    (0..2).for_each(|host| world.hold(host, Kind::Exchange));
+    world.start(0);
+    world.run_for(5 * SECOND);
+    assert!(world.awaits_reconciliation(0));
+    world.run_for(10 * SECOND);
+    assert!(world.members(0).iter().all(|view| view.member.state.is_live() && (view.is_self || view.last_heard.is_some())));
+    assert!(!world.awaits_reconciliation(0));
 }
 
 #[test]
