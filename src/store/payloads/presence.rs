@@ -4,7 +4,8 @@
 //!
 //! 1. A payload whose file is gone counts as damaged ([`super::damage`]). At a start this is stored before the node
 //!    serves anything.
-//! 2. A running node checks again when the folder has changed, or when a reader has missed a file.
+//! 2. A running node checks again when the folder has changed, or when a reader has missed a file. It also looks for
+//!    one file each second, so it notices if most files are gone.
 //! 3. The file of a missing payload is never swept. If its bytes match its name, it counts as the node's copy again. So
 //!    nothing is lost if the folder was only moved away for a while.
 //! 4. A tree that is gone is computed again from its file.
@@ -23,6 +24,7 @@ use tokio::task::spawn_blocking;
 use super::damage::Evidence;
 use super::pins::Pin;
 use super::tree::{TREELESS_MAX, TreeHasher};
+use crate::view::View;
 use crate::writer::queue::{PayloadRow, Request};
 use crate::{INLINE_MAX, Shared, Store, reading, tables};
 
@@ -30,6 +32,8 @@ use crate::{INLINE_MAX, Shared, Store, reading, tables};
 const LOOK: Duration = Duration::from_secs(1);
 /// The pause after a check that failed.
 const AGAIN: Duration = Duration::from_secs(30);
+/// Most rows that are read to find a payload that has a file.
+const SAMPLED: usize = 64;
 /// Most payloads that one commit gives up.
 pub(crate) const AT_ONCE: usize = 1024;
 
@@ -54,7 +58,7 @@ pub(crate) fn compare(shared: &Shared, byte: u8) -> Result<Differences, Error> {
         }
         if shelf.files.contains(&hash) {
             found.incomplete.extend((size > TREELESS_MAX as u64 && !shelf.trees.contains(&hash)).then_some(hash));
-        } else if !view.has(tables::OFFLOADED, &hash.0)? || view.has(tables::SPARE, &hash.0)? {
+        } else if is_local(&view, hash)? {
             found.gone.push(hash);
         }
     }
@@ -62,6 +66,23 @@ pub(crate) fn compare(shared: &Shared, byte: u8) -> Result<Differences, Error> {
         found.incomplete.extend(view.has(tables::MISSING, &hash.0)?.then_some(hash));
     }
     Ok(found)
+}
+
+/// Whether a large payload should have a file: it is not only in the remote tier.
+fn is_local(view: &View, hash: ContentHash) -> Result<bool, Error> {
+    Ok(!view.has(tables::OFFLOADED, &hash.0)? || view.has(tables::SPARE, &hash.0)?)
+}
+
+/// Whether the file of one of the first payloads from that shelf on is gone.
+fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
+    let (view, first) = (shared.view()?, tables::join::<32>(&[byte], &[0; 31]));
+    for row in view.range(tables::PAYLOADS, &first..)?.chain(view.range(tables::PAYLOADS, ..&first)?).take(SAMPLED) {
+        let (hash, size) = row.map(|(hash, size)| (ContentHash(*hash.value()), size.value()))?;
+        if size > INLINE_MAX as u64 && is_local(&view, hash)? {
+            return Ok(!shared.folder.payload(hash).try_exists()?);
+        }
+    }
+    Ok(false)
 }
 
 /// Reads a file. If its bytes match its name, writes its tree and stores its row. Blocks.
@@ -117,10 +138,10 @@ impl Store {
     /// Checks the payload files now, and again whenever there is a reason to. Runs until its runtime ends.
     pub async fn watch_payload_files(self) {
         let mut checked = None;
-        loop {
+        for byte in (0..=u8::MAX).cycle() {
             let shared = Arc::clone(&self.shared);
             let look = move || {
-                let was_missed = shared.damages.take_missed_file();
+                let was_missed = shared.damages.take_missed_file() || reading(|| misses_sample(&shared, byte))?;
                 if !was_missed && checked.is_some() && fingerprint(&shared).ok() == checked {
                     return Ok(checked);
                 }
@@ -187,6 +208,15 @@ mod tests {
         run_check(&fixture).await;
         assert_eq!((held(&fixture, &all), fixture.store.usage().damaged), ([true, false, true], 1), "one came back with other bytes");
         assert!(fixture.reopened().bytes(ContentHash::of(&all[2])).as_ref() == Some(&all[2]));
+    }
+
+    #[tokio::test]
+    async fn a_sample_from_any_shelf_notices_that_all_files_are_gone() {
+        let (fixture, all) = filled().await;
+        let misses = || Vec::from_iter((0..=u8::MAX).map(|byte| misses_sample(&fixture.store.shared, byte).unwrap()));
+        assert_eq!(misses(), [false; 256]);
+        all[1..].iter().for_each(|bytes| std::fs::remove_file(fixture.store.shared.folder.payload(ContentHash::of(bytes))).unwrap());
+        assert_eq!(misses(), [true; 256]);
     }
 
     #[tokio::test]
