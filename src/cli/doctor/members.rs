@@ -25,7 +25,10 @@ pub(super) fn exclusion(status: &Value, known: &Value) -> Option<Finding> {
 pub(super) fn check(status: Result<&Value, &CommandError>, known: Result<&Value, &CommandError>) -> Vec<Finding> {
     let status = status.unwrap_or(&Value::Null);
     match known {
-        Ok(known) => [states(status, known)].into_iter().chain(refusing_addresses(status, known)).chain(owner_key(known)).collect(),
+        Ok(known) => {
+            let others = refusing_addresses(status, known).chain(foreign_callers(status, known)).chain(owner_key(known));
+            [states(status, known)].into_iter().chain(others).collect()
+        }
         Err(error) => vec![Finding::fault(CHECK, error.to_string(), ABSENT)],
     }
 }
@@ -39,13 +42,23 @@ fn list(status: &Value, field: &str) -> Option<String> {
 }
 
 /// A founder that has lost its data folder creates a new network, while the members of the old one keep calling it.
+/// Anybody can make such a call, so it is a fault only at a node that has no files to lose by the advice.
 fn second_network(status: &Value, known: &Value) -> Option<Finding> {
-    let callers = list(status, "foreign_callers").filter(|_| is_alone(known))?;
+    let callers = list(status, "foreign_callers").filter(|_| is_alone(known) && status["blobs"] == 0)?;
     let detail = format!("this node has created a new network, but members of another network expect one of theirs here: {callers}");
     let remedy = "if they are yours, this node has lost its data folder. If its disk is only unmounted, mount it and restart the node. \
                   Otherwise stop the node, move the new data folder aside, and start it with `--join owner.key` (your key backup) \
                   and without --closed. Without a backup, see \"If the first node loses its disk\" in docs/running.md";
     Some(Finding::fault(CHECK, detail, remedy))
+}
+
+/// The same calls at a node that has files.
+fn foreign_callers(status: &Value, known: &Value) -> Option<Finding> {
+    let callers = list(status, "foreign_callers").filter(|_| is_alone(known))?;
+    let detail = format!("nodes that claim to belong to another network have called this one: {callers}");
+    let remedy = "nothing needs to be done if this node has all its files. If older files are missing, see \"If the first node loses \
+                  its disk\" in docs/running.md";
+    Some(Finding::warning(CHECK, detail, remedy))
 }
 
 /// The whole network rejects this node.
@@ -186,6 +199,14 @@ mod tests {
     fn nodes_that_advertise_one_address_are_told() {
         assert!(details(json!({}), ["alive"; 3]).ends_with("several nodes advertise http://b"));
         assert!(!details(json!({}), ["alive", "dead", "alive"]).contains("advertise"));
+    }
+
+    #[test]
+    fn a_strangers_call_hides_no_check_of_a_node_that_has_files() {
+        let known = json!({"members": [{"state": "alive", "self": true}]});
+        let status = |blobs: u64| json!({"blobs": blobs, "foreign_callers": ["http://a"]});
+        assert!(exclusion(&status(0), &known).is_some() && exclusion(&status(1), &known).is_none());
+        assert!(check(Ok(&status(1)), Ok(&known)).iter().any(|finding| finding.detail.contains("http://a")));
     }
 
     #[test]
