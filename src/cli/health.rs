@@ -19,7 +19,7 @@ const COUNTING: Duration = Duration::from_secs(10);
 #[derive(Debug, Deserialize)]
 pub(crate) struct Health {
     pub(crate) summary: String,
-    /// `None` until the node has finished its first count.
+    /// `None` until the node has finished its first count, and while it is not ready.
     pub(crate) files: Option<Files>,
     pub(crate) counted: Option<String>,
     /// Whether a newer count is still under way.
@@ -48,6 +48,7 @@ struct FilePage {
     blobs: Vec<Value>,
     /// The ids of the members that are down, and may come back with a copy.
     absent: Vec<String>,
+    unanswered: bool,
     next: Option<String>,
 }
 
@@ -66,15 +67,15 @@ impl Health {
 
 /// Prints the files: as rows, or as JSON with one page per line. Returns their number.
 pub(crate) async fn print(screen: &Screen, client: &Client, listing: Listing, as_json: bool) -> Result<usize, CommandError> {
-    let (mut after, mut count) = (None, 0);
+    let (mut after, mut count, mut unanswered) = (None, 0, false);
     loop {
         let query = [("lost", (listing == Listing::Lost).then(|| "true".to_owned())), ("after", after.clone())];
         let page: FilePage = client.json(&with_query("/-/health/files", &query)).await?;
         screen.raw(&if as_json { format!("{}\n", json!({"blobs": page.blobs, "absent": page.absent})) } else { rows(&page.blobs) })?;
-        count += page.blobs.len();
+        (count, unanswered) = (count + page.blobs.len(), unanswered || page.unanswered);
         if page.next.is_none() {
             if count > 0 {
-                screen.note(&advice(listing, count, &printable(&page.absent.join(", "))));
+                screen.note(&advice(listing, count, &printable(&page.absent.join(", ")), unanswered));
             }
             return Ok(count);
         }
@@ -85,12 +86,16 @@ pub(crate) async fn print(screen: &Screen, client: &Client, listing: Listing, as
     }
 }
 
-/// What to do about the listed files. `absent` names the members that are down.
-fn advice(listing: Listing, count: usize, absent: &str) -> String {
+/// What to do about the listed files. `absent` names the members that are down, and `unanswered` says whether some
+/// member may have a file that seems lost.
+fn advice(listing: Listing, count: usize, absent: &str, unanswered: bool) -> String {
     let (lack, otherwise) = match listing {
         Listing::Lost => ("without a copy on any live node", "upload the files again, or delete them"),
         Listing::AtRisk => ("with too few copies", "nodes with free space rebuild the copies of every file that still has one"),
     };
+    if absent.is_empty() && unanswered {
+        return format!("files {lack}: {count}; but a node that is alive did not answer, and may have them. Run this command again");
+    }
     if absent.is_empty() {
         return format!("files {lack}: {count}; no other node is left that could have a copy, so {otherwise}");
     }
@@ -98,4 +103,18 @@ fn advice(listing: Listing, count: usize, absent: &str) -> String {
         "files {lack}: {count}; start the nodes that are down, because they may have copies ({absent}). If they are gone for good, run \
          `gossip-cdn forget ID`; then {otherwise}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleting_is_advised_at_once_only_if_every_member_has_answered() {
+        let begins =
+            |absent, unanswered, advised| advice(Listing::Lost, 1, absent, unanswered).split("; ").nth(1).unwrap().starts_with(advised);
+        assert!(begins("", false, "no other node is left"));
+        assert!(begins("", true, "but a node that is alive did not answer"));
+        assert!(begins("a", true, "start the nodes that are down"));
+    }
 }

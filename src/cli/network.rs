@@ -139,7 +139,7 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
     if !arguments.yes {
         let risk = match Health::ask(&client).await? {
             Health { files: Some(Files { unavailable: 0, .. }), counting: false, .. } => None,
-            Health { files: Some(_), counting: false, summary, .. } => Some(printable(&summary)),
+            Health { counting: false, summary, .. } => Some(printable(&summary)),
             Health { .. } => Some("The node is still counting the copies of the files.".to_owned()),
         };
         if let Some(risk) = risk {

@@ -10,7 +10,7 @@ use crate::blobs::BlobResponse;
 pub struct HealthResponse {
     /// The answer in one sentence.
     pub summary: String,
-    /// The result of the last count, or null until the first one has finished.
+    /// The result of the last count, or null until the first one has finished and while the node is not ready.
     pub files: Option<FileCounts>,
     /// When that count began, in RFC 3339 format.
     pub counted: Option<String>,
@@ -40,6 +40,8 @@ pub struct AtRiskPage {
     pub blobs: Vec<BlobResponse>,
     /// The ids of the members that are down but not forgotten. They may have further copies.
     pub absent: Vec<String>,
+    /// Whether a file of this page has no known copy, but a member has not answered whether it has one.
+    pub unanswered: bool,
     /// The cursor for the next page, or null on the last page. Any page may be empty.
     pub next: Option<String>,
 }

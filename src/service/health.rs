@@ -36,6 +36,7 @@ struct Circumstances {
     members: Vec<(NodeId, MemberState, bool)>,
     copies: CopyCount,
     damaged: u64,
+    is_outdated: bool,
 }
 
 /// The result of counting the copies of all files.
@@ -100,7 +101,7 @@ impl DataHealth {
         let mut is_counting = true;
         while is_counting {
             // After a failure the answer is unknown, which is safer than an old one.
-            let report = self.count().await.inspect_err(|error| tracing::warn!(?error, "cannot count the copies of the files")).ok();
+            let report = self.count().await.inspect_err(|error| tracing::debug!(?error, "cannot count the copies of the files")).ok();
             let mut progress = self.progress.lock();
             is_counting = progress.is_repeated;
             *progress = Progress { latest: report, is_counting, is_repeated: false };
@@ -132,11 +133,11 @@ impl DataHealth {
     }
 
     async fn circumstances(&self) -> Result<Circumstances, Error> {
-        let damaged = self.checker.store.usage().damaged;
+        let (damaged, is_outdated) = (self.checker.store.usage().damaged, self.checker.why_outdated().await?.is_some());
         let found = self.checker.driver.look(move |node, _| {
             let members = node.membership();
             let members = members.others().map(|(member, _)| (member.id, member.state, members.has_met(member.id))).collect();
-            Circumstances { members, copies: node.settings().copies, damaged }
+            Circumstances { members, copies: node.settings().copies, damaged, is_outdated }
         });
         Ok(found.await?)
     }

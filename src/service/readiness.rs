@@ -45,6 +45,11 @@ impl Signs {
         Ok(Self { is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
     }
 
+    /// Why the records of a node that is past its start may be outdated; `None` if nothing suggests that.
+    pub(crate) fn why_outdated(node: &Node<Store>, now: Now) -> Result<Option<String>, Error> {
+        Ok(Self::of(node, now, STARTUP_WAIT)?.obstacle().map(|(_, why)| why))
+    }
+
     fn of(node: &Node<Store>, now: Now, uptime: Duration) -> Result<Self, Error> {
         let Status { history, live_members, bootstraps, .. } = node.status(now)?;
         let expects_others = node.network().is_some() || live_members > 1 || bootstraps.values().any(|joined| *joined != Some(false));

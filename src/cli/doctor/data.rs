@@ -13,7 +13,7 @@ pub(super) fn check(health: Result<Health, CommandError>) -> Option<Finding> {
         Err(CommandError::Denied(_)) => return None,
         Err(error) => return Some(Finding::unknown(CHECK, error.to_string())),
     };
-    let Some(files) = files else { return Some(Finding::unknown(CHECK, format!("{summary} Run this command again in a minute."))) };
+    let Some(files) = files else { return Some(Finding::unknown(CHECK, format!("{summary} Try again later, or ask another node."))) };
     let detail = match counted.filter(|_| counting) {
         Some(counted) => format!("{summary} That was at {counted}; a new count is under way."),
         None => summary,

@@ -55,7 +55,11 @@ pub(crate) struct AtRiskQuery {
 pub(crate) async fn health(_may: MayRead, query: Query<HealthQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let (report, counting) = service.health.report(query.fresh.as_deref().is_some_and(is_set)).await?;
     let (files, counted) = report.map(|report| (report.files, rfc3339(report.began))).unzip();
-    let summary = files.map_or_else(|| "The copies of the files have not been counted yet.".to_owned(), |files| files.summary());
+    let summary = match files {
+        Some(files) => files.summary(),
+        None if counting => "The copies of the files have not been counted yet.".to_owned(),
+        None => "This node is not ready, so it cannot tell whether the files have their copies.".to_owned(),
+    };
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, counted, counting }))
 }
 
@@ -79,16 +83,18 @@ pub(crate) async fn at_risk(
         blob
     };
     let mut next = query.after.as_deref().map(str::parse::<BlobId>).transpose()?;
+    let mut unanswered = false;
     for _ in 0..PAGES {
         let files;
         (files, next) = service.health.checker.page(next, least).await?;
+        unanswered |= files.iter().any(|file| file.safety == Safety::Unavailable);
         blobs.extend(files.into_iter().map(describe));
         if next.is_none() || blobs.len() >= MAX_LISTED {
             break;
         }
     }
     let absent = absent(&service.driver.members().await?);
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage { blobs, absent, next: next.map(|blob| blob.to_string()) }))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage { blobs, absent, unanswered, next: next.map(|blob| blob.to_string()) }))
 }
 
 /// The ids of the members that may come back with a copy.

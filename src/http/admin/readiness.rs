@@ -66,7 +66,7 @@ async fn check_with(needs_majority: bool, ready: &Ready, service: &Service, stat
     }
     // This comes last, so that it tells `gossip-cdn recover` that the node is otherwise well.
     if signs.is_draining {
-        let why = "This node is drained or has no space, so it accepts no uploads. `gossip-cdn drain --undo` cancels a drain.";
+        let why = "This node is drained, so it accepts no uploads. Run `gossip-cdn drain --undo`, or remove --space 0 if it has that flag.";
         return Err(not_ready("draining", why.to_owned()));
     }
     Ok(())

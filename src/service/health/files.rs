@@ -6,6 +6,7 @@
 //! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A payload that moves
 //!    between two nodes can escape one count.
 //! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes may be gone.
+//! 3. For the same reason, a node whose records may be outdated checks nothing.
 
 use std::time::Duration;
 
@@ -18,9 +19,12 @@ use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::Store;
 
 use crate::Error;
+use crate::readiness::Signs;
 
 /// A file may lack copies for so long after its upload, before that counts as a risk.
 const COPYING: Duration = Duration::from_secs(60);
+/// How long to wait before the second count, for the news of an overwrite. A guess: one round of gossip.
+const NEWS: Duration = Duration::from_millis(100);
 
 /// The state of a file's copies, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,8 +67,12 @@ pub struct FileChecker {
 
 impl FileChecker {
     /// Checks a page of records, and returns the files that are in the state `least` or a worse one. The page begins
-    /// at `from`, or at the first record. Also returns where the next page begins, if there is one.
+    /// at `from`, or at the first record. Also returns where the next page begins, if there is one. Fails with
+    /// [`Error::Busy`] while this node's records may be outdated.
     pub async fn page(&self, from: Option<BlobId>, least: Safety) -> Result<(Vec<CheckedFile>, Option<BlobId>), Error> {
+        if let Some(why) = self.why_outdated().await? {
+            return Err(Error::Busy(5, format!("{why} It cannot tell which files have their copies; ask another node.")));
+        }
         let from = from.map_or(first_key(KeyHash(0)), |blob| self.store.key(blob));
         let mut records = self.store.records(from, MAX_COUNTED + 1, usize::MAX)?;
         let next = records.split_off(records.len().min(MAX_COUNTED)).pop().map(|(key, _)| key.blob);
@@ -81,8 +89,15 @@ impl FileChecker {
 
     /// Whether that version is the winner of its blob, and no member has its bytes.
     pub(crate) async fn is_lost(&self, blob: BlobId, version: VersionId, payload: Payload) -> Result<bool, Error> {
+        if self.why_outdated().await?.is_some() {
+            return Ok(false);
+        }
         let judged = self.judge(vec![CheckedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable }]).await?;
         Ok(judged.iter().any(|file| file.safety == Safety::Lost))
+    }
+
+    pub(super) async fn why_outdated(&self) -> Result<Option<String>, Error> {
+        self.driver.look(Signs::why_outdated).await?
     }
 
     /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in their record.
@@ -95,6 +110,9 @@ impl FileChecker {
     async fn judge(&self, mut files: Vec<CheckedFile>) -> Result<Vec<CheckedFile>, Error> {
         self.count(&mut files).await?;
         let mut doubtful = Vec::from_iter(files.extract_if(.., |file| file.copies == 0));
+        if doubtful.iter().any(|file| file.safety == Safety::Lost) {
+            tokio::time::sleep(NEWS).await;
+        }
         self.count(&mut doubtful).await?;
         for file in doubtful {
             if self.store.blob(file.blob)?.unwrap_or_default().winner().map(Version::id) == Some(file.version) {

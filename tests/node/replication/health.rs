@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_cluster::{Network, Node, eventually, noise};
+use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
 use serde_json::{Value, json};
 
 use crate::commands::cli::{at, run};
@@ -88,4 +88,20 @@ fn a_dead_node_puts_every_file_at_risk_where_all_nodes_keep_everything() {
     run(at(node), &["forget", &gone]).expect(0);
     assert_eq!(files(node)["replicated"], 300);
     node.get("/-/health/files?after=nonsense").problem(400);
+}
+
+#[test]
+fn a_node_that_misses_writes_does_not_take_overwritten_files_for_lost_ones() {
+    // The second node has no space, so all content is on the first.
+    let mut network = Network::placed(1, &[SPACE, 0]);
+    let link = network.nodes[0].upload("a.bin", &noise(100_000, 1));
+    network.converge();
+    network.nodes[1].server.kill();
+    assert!(network.nodes[0].put(&link, &noise(100_000, 3)).status < 300);
+    network.nodes[1].restart_with(&["--no-bootstrap", "--space", "0", "--reserve", "1000TB"]);
+    let behind = &network.nodes[1];
+    eventually("it has met the other node", || alive(behind) == 2);
+    assert_eq!(files(behind), Value::Null);
+    assert!(run(at(behind), &["ls", "--lost"]).expect(1).said.contains("ask another node"));
+    assert!(run(at(behind), &["doctor"]).lines()[0].starts_with("unknown"));
 }
