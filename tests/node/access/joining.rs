@@ -45,7 +45,8 @@ fn three_nodes_with_one_root_key_form_a_network_although_each_starts_before_the_
     }
     assert_eq!(last.ask(ROOT, "PUT", "/app/a.txt").status, 201);
     eventually("the object is replicated", || member.ask(ROOT, "GET", "/app/a.txt").status == 200);
-    // A member needs the URL no more.
+    // A member needs the URL no more. It is a majority with the last node only if all three vote.
+    eventually("all nodes vote", || [&founder, &member, &last].iter().all(|node| node.voters().len() == 3));
     founder.server.kill();
     member.server.kill();
     member.restart();
