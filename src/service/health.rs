@@ -4,9 +4,9 @@
 //! result.
 //!
 //! 1. A count begins only when a client asks, so an idle network sends nothing for it. One runs at a time.
-//! 2. A result is used for [`REST`] times as long as it took, unless the members, the settings or this node's damaged
+//! 2. A result is used for `REST` times as long as it took, unless the members, the settings or this node's damaged
 //!    copies have changed, or a client demands a fresh one.
-//! 3. No client waits longer than [`MAX_WAIT`].
+//! 3. No client waits longer than `MAX_WAIT`.
 
 mod files;
 
