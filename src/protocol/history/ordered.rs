@@ -456,9 +456,11 @@ impl Ordered {
     }
 
     /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this
-    /// node waits no longer than usual between its ballots.
-    pub fn on_minority(&mut self) {
+    /// node waits no longer than usual between its ballots, nor for the end of one that it has begun already.
+    pub fn on_minority(&mut self, now: Instant) {
         self.silence = ELECTION_TIMEOUT;
+        let deadlines = self.coordinator.iter_mut().map(|coordinator| &mut coordinator.until).chain(&mut self.ballot_at);
+        deadlines.for_each(|deadline| *deadline = (now + PARTICIPATION).min(*deadline));
     }
 
     /// Does what is due: rolls back a ballot without a majority, starts a ballot if there is no coordinator, and hands

@@ -532,7 +532,7 @@ impl Replica {
         self.with_causal(world, out, Causal::on_deadline);
         let mut effects = Vec::new();
         if !self.sees_majority_of(self.causal.epoch(), world.network) {
-            self.ordered.on_minority();
+            self.ordered.on_minority(now);
         }
         if self.ordered.deadline().is_some_and(|at| at <= now) {
             self.ordered.on_deadline(now, world.rng, &mut effects);
