@@ -80,7 +80,7 @@ function memberTable(members, forget) {
   const columns = COLUMNS.filter((column) => 'voter' in members[0] || !['name', 'zone', 'voter'].includes(column));
   const row = (member) => h('tr', { 'data-id': member.id, 'data-state': member.state },
     h('td', null, mark(member.state), member.state === 'alive' ? null : h('span', { className: 'soft small silent' }, member.last_seen ? [`${texts.heard} `, when(member.last_seen)] : texts.never)),
-    h('th', { scope: 'row' }, link(member), member.self ? h('span', { className: 'chip' }, texts.self) : null, h('code', { className: 'soft', title: member.id }, brief(member.id))),
+    h('th', { scope: 'row' }, link(member), member.self ? h('span', { className: 'chip' }, texts.self) : null, member.relays ? h('span', { className: 'chip' }, texts.relayed) : null, h('code', { className: 'soft', title: member.id }, brief(member.id))),
     columns.map((column) => h('td', { className: cells[column][0], 'data-label': texts[column] }, cells[column][1](member))),
     forget ? h('td', { className: 'act' }, member.state === 'dead' || member.state === 'left'
       ? h('button', { type: 'button', className: 'quiet small', 'aria-label': texts.forgetLabel(host(member.address)), onclick: () => forget(member) }, texts.forget) : null) : null);

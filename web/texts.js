@@ -150,7 +150,7 @@ export const network = {
   pause: 'Pause animation', resume: 'Resume animation',
   table: 'Members',
   state: 'State', node: 'Node', name: 'Name', version: 'Version', zone: 'Zone', voter: 'Voter', yes: 'yes', no: 'no', bytes: 'Bytes', lag: 'Lag', heard: 'last seen', exchange: 'Last exchange',
-  self: 'this node', unsaid: '–', never: 'never seen', none: 'none recently',
+  self: 'this node', relayed: 'through a relay', unsaid: '–', never: 'never seen', none: 'none recently',
   inStep: 'none', differs: 'records differ', said: 'reported',
   lacksRecords: (number) => plural(number, 'record', 'records'), lacksPayloads: (number) => plural(number, 'payload', 'payloads'), lacksMessages: (number) => plural(number, 'message', 'messages'),
   alone: 'This node has no peers yet.', aloneHint: 'Start another node with --join (if this node is locked) or --bootstrap (if it is open).',

@@ -82,6 +82,7 @@ mod tests {
         let member = MemberView {
             id: format!("n{number}"),
             address: address.to_owned(),
+            relays: vec![],
             state: "alive",
             incarnation: 1,
             last_seen: Some("now".to_owned()),

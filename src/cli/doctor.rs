@@ -6,6 +6,7 @@
 mod consensus;
 mod data;
 mod members;
+mod reachability;
 
 use std::time::Duration;
 
@@ -129,6 +130,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
         findings.push(finding);
     } else {
         findings.extend(members::check(status, known.as_ref()));
+        findings.extend(status.ok().zip(known.as_ref().ok()).into_iter().flat_map(|(status, known)| reachability::check(status, known)));
         findings.push(consensus::history(status, known.as_ref()));
     }
     findings.extend(bootstraps(status));

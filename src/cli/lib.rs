@@ -100,6 +100,12 @@ pub enum ClientCommand {
     /// List the members of the network, as a node sees them
     #[command(after_help = "Example: gossip-cdn members --watch")]
     Members(network::MembersArgs),
+    /// Make a node call another one, and keep trying until it answers
+    ///
+    /// Use it when a new node cannot reach the members that its invitation names, for example because they are behind
+    /// NAT. In a closed network, the other node still needs an invitation.
+    #[command(after_help = "Example: gossip-cdn introduce http://203.0.113.7:7701")]
+    Introduce(network::IntroduceArgs),
     /// Remove dead or departed members from the member list of every node
     #[command(after_help = "Example: gossip-cdn forget 5f0a9fa1-7c1c-8d6e-9a55-2f3b6a0d1c42")]
     Forget(network::ForgetArgs),
@@ -161,6 +167,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::Recover(arguments) => recover::run(&screen, arguments).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Members(arguments) => network::members(&screen, arguments).await,
+        ClientCommand::Introduce(arguments) => network::introduce(&screen, arguments).await,
         ClientCommand::Forget(arguments) => network::forget(&screen, arguments).await,
         ClientCommand::Invite(arguments) => owners::invite(&screen, arguments).await,
         ClientCommand::Expel(arguments) => owners::expel(&screen, arguments).await,

@@ -1,11 +1,14 @@
-//! The commands that show a node's status and manage its member list: `status`, `members` and `forget`.
+//! The commands that show a node's status and manage its member list: `status`, `members`, `introduce` and
+//! `forget`.
 
 use std::time::Duration;
 
+use awc::http::{Method, StatusCode};
 use clap::Args;
 use gossip_cdn_protocol::NodeId;
 use serde_json::Value;
 
+use super::address::NodeUrl;
 use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::health::{Files, Health};
@@ -57,6 +60,16 @@ pub struct MembersArgs {
     /// Print JSON; with --watch, one line per second
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `introduce`.
+#[derive(Debug, Args)]
+pub struct IntroduceArgs {
+    /// The base URL of the other node
+    #[arg(value_name = "URL")]
+    other: NodeUrl,
     #[command(flatten)]
     connection: Connection,
 }
@@ -134,6 +147,20 @@ async fn named_members(client: &Client) -> Result<Value, CommandError> {
     Ok(found)
 }
 
+pub(crate) async fn introduce(screen: &Screen, IntroduceArgs { other, connection }: IntroduceArgs) -> Outcome {
+    call(screen, &connection.admin().await?, &other).await
+}
+
+/// Makes the client's node call another node, now and until that answers.
+pub(crate) async fn call(screen: &Screen, client: &Client, other: &NodeUrl) -> Outcome {
+    let request = client.write(Method::POST, "/members").send_json(&serde_json::json!({ "address": other.to_string() }));
+    screen.note(&match client.success(request).await?.status() {
+        StatusCode::ACCEPTED => format!("{other} does not answer yet. The node will keep calling it, at least once a minute."),
+        _ => format!("The node at {other} is a member now."),
+    });
+    Ok(Tally::default())
+}
+
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     if !arguments.yes {
@@ -157,6 +184,7 @@ fn rows(found: &Value) -> String {
     let cell = |member: &Value, field: &str| match member[field].as_bool() {
         Some(flag) => if flag { "yes" } else { "no" }.to_owned(),
         None if member[field].is_null() => "-".to_owned(),
+        None if field == "address" && member["relays"].is_array() => format!("{} (through a relay)", text_of(member, field)),
         None => text_of(member, field),
     };
     let mut members = Vec::from_iter(entries(found, "members"));

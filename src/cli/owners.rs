@@ -12,6 +12,7 @@ use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
+use super::address::NodeUrl;
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, entries, table, text_of};
 use super::shares::is_local;
@@ -37,6 +38,10 @@ pub struct InviteArgs {
     /// Let the guest's nodes vote on the order of messages. One dishonest voter can fork or stop the message history
     #[arg(long, requires = "owner")]
     vote: bool,
+    /// The base URL that the new node will have. This node then calls it, which is necessary if all members are behind
+    /// NAT
+    #[arg(long, value_name = "URL")]
+    at: Option<NodeUrl>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -94,7 +99,7 @@ fn name(text: &str) -> Result<String, String> {
 }
 
 pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
-    let InviteArgs { nodes, span, owner, vote, connection } = arguments;
+    let InviteArgs { nodes, span, owner, vote, at, connection } = arguments;
     let (whom, place) = match owner {
         Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
@@ -118,7 +123,10 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     if key_holders(&known) == 1 {
         screen.note(BACK_UP);
     }
-    Ok(Tally::default())
+    match at {
+        Some(newcomer) => super::network::call(screen, &client, &newcomer).await,
+        None => Ok(Tally::default()),
+    }
 }
 
 /// The node's own entry in its list of members.

@@ -78,6 +78,8 @@ const SCRUB_RATE: Size = Size(16 << 20);
 const SCRUB_RATE_LEAST: Size = Size(1 << 10);
 /// Default speed at which a node takes copies over. A guess: half of a gigabit link.
 const REPAIR_RATE: Size = Size(64 << 20);
+/// Default speed at which a node relays for one member. The same guess.
+const RELAY_RATE: Size = Size(64 << 20);
 const WORKERS_MOST: usize = 256;
 /// Longest cluster name, in bytes: it travels in every message.
 const CLUSTER_MOST: usize = 100;
@@ -126,6 +128,8 @@ pub struct NodeConfig {
     pub voters: usize,
     /// Whether this node may become a voter.
     pub votes: bool,
+    /// Bytes a second that this node relays for each calling member; 0 for no limit.
+    pub relay_rate: u64,
     /// Host names that requests may use, besides IP addresses, `localhost` and the advertised name.
     pub hosts: Vec<String>,
     /// The buckets that have host names of their own, by these names in lower case.
@@ -227,6 +231,7 @@ impl NodeConfig {
             cluster: cluster.unwrap_or_else(|| CLUSTER.into()),
             lan,
             found: flags.found || file.found || closed,
+            relay_rate: flags.relay_rate.or(file.relay_rate).unwrap_or(RELAY_RATE).0,
             voters: within("--voters", flags.voters.or(file.voters).unwrap_or(MAX_VOTERS), 1, MAX_VOTERS)?,
             votes: !(flags.no_vote || file.no_vote),
             hosts,

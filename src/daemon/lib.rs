@@ -18,6 +18,7 @@ mod enrolment;
 mod open_files;
 mod remote_tier;
 mod router;
+mod tls;
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -38,20 +39,19 @@ use gossip_cdn_runtime::driver::{self, Driver, Handle};
 use gossip_cdn_runtime::gossip::{self, PeerContext};
 use gossip_cdn_runtime::peers::lan::{Lan, Segment};
 use gossip_cdn_runtime::peers::{Peers, Transfers, host_of, own_key};
-use gossip_cdn_server::admin_key::{self, AdminKey};
+use gossip_cdn_runtime::relays::{Relay, keep_standbys};
+use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::clock::{self, Clock};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::guard::{Guards, Hosts, Origins};
 use gossip_cdn_server::tasks::Tasks;
-use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::shutdown::Shutdown;
 use gossip_cdn_service::{Service, Settings, jobs};
 use gossip_cdn_store::{Degraded, Identity, OpenError, Scrub, Scrubber, Store, Trimmer, Writer};
-use rustls::server::{CertificateType, ClientHello};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
@@ -272,7 +272,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let writer = spawn_writer(move || writer.run(), health.vital())?;
     let id = store.identity().id;
     let (handle, inbox) = driver::channel(store.clone());
-    let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone());
+    let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone(), handle.routes().clone());
     let arbiters = [Arbiter::new(), Arbiter::new()];
     remote_tier::attach(config.remote_tier.as_ref(), &store, &arbiters[0].handle()).await?;
     spawn_on(&arbiters[0].handle(), move || transfer_worker.run());
@@ -437,7 +437,7 @@ fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<La
         Node::new(core, identity, members, contacts, read.clone(), seed, clock.now())
     };
     let lan = lan.map(Lan::start).transpose().map_err(|error| StoreError(format!("cannot use the local network: {error}")))?;
-    let peers = Peers::new(&own_key(&store));
+    let peers = Peers::new(&own_key(&store), inbox.routes());
     Driver::new(inbox, Box::new(build), clock, store, peers, transfers, lan)
 }
 
@@ -455,7 +455,10 @@ fn serve(
     let (advertised, max_waiting) = (settings.address.clone(), settings.max_requests);
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone(), wall);
     let (own_service, proxies) = (service(), config.trusted_proxies.clone());
-    let state = Data::new(http::State::new(scrub, certificate_expiry(certificate.clone(), renewed.clone())));
+    let relay = Relay::new(driver.clone(), config.relay_rate);
+    let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
+    actix_rt::spawn(keep_standbys(own_key(store), driver.routes().clone(), relayed));
+    let state = Data::new(http::State::new(scrub, relay, certificate_expiry(certificate.clone(), renewed.clone())));
     let peers = Data::new(PeerContext::new(
         store.clone(),
         driver.clone(),
@@ -472,7 +475,7 @@ fn serve(
     let guards = Data::new(Guards { hosts, origins });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
-    let tls = tls(store, Data::clone(&peers), certificate, renewed);
+    let tls = tls::chooser(store, Data::clone(&peers), certificate, renewed);
     let app = move || {
         let peers = Data::clone(&peers);
         App::new()
@@ -490,7 +493,7 @@ fn serve(
             .wrap(from_fn(router::route))
             .wrap(from_fn(request::observe))
     };
-    let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls), max_waiting };
+    let settings = serve::Settings { workers: config.workers, drain: DRAIN, tls: Some(tls), max_waiting, tunnels: Some(tunnels) };
     let on_connect = http::on_connect(config.client_timeout.idle);
     let server = serve::serve(listener, settings, app, move |connection, data| {
         on_connect(connection, data);
@@ -504,20 +507,6 @@ fn serve(
 /// Tells when the certificate for clients expires, wherever it comes from.
 fn certificate_expiry(certificate: Option<Arc<Certificate>>, renewed: Option<Renewed>) -> http::CertificateExpiry {
     Box::new(move || certificate.as_deref().map(Certificate::expiry).or_else(|| renewed.as_ref().map(Renewed::expiry)))
-}
-
-/// Answers nodes with this node's key, and other clients with the certificate for them, if there is one. Only nodes
-/// and the command line offer to take a key in place of a certificate.
-fn tls(store: &Store, peers: Data<PeerContext>, certificate: Option<Arc<Certificate>>, renewed: Option<Renewed>) -> serve::ChooseTls {
-    let at_start = store.identity().secret;
-    let (for_nodes, for_admin) = (Arc::new(own_key(store).server()), Arc::new(OwnKey::new(move || at_start).server()));
-    Arc::new(move |hello: &ClientHello<'_>, from| {
-        let is_node = hello.server_cert_types().is_some_and(|types| types.contains(&CertificateType::RawPublicKey));
-        let for_client = || certificate.as_deref().map(Certificate::config).or_else(|| renewed.as_ref()?.config(hello));
-        let is_admin = hello.alpn().is_some_and(|mut names| names.any(|name| name == admin_key::PROTOCOL));
-        let with_key = if is_admin { &for_admin } else { &for_nodes };
-        (!is_node).then(for_client).flatten().or_else(|| peers.shakes_hands(from).then(|| Arc::clone(with_key)))
-    })
 }
 
 /// The wall clock, for times that people see.

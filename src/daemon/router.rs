@@ -3,16 +3,26 @@
 use actix_web::HttpRequest;
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::Method;
+use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::web::Data;
 use gossip_cdn_http as http;
+use gossip_cdn_runtime::gossip;
 use gossip_cdn_s3 as s3;
 use gossip_cdn_server::guard::Guards;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 
 /// Middleware. Sites come before the APIs, because no request to the name of a bucket may reach one.
 pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+    if request.conn_data::<Relayed>().is_some() && !Box::pin(is_between_nodes(request.request())).await {
+        return Ok(request.error_response(Problem::new(
+            StatusCode::FORBIDDEN,
+            "relayed",
+            "A relay carries only requests between members.",
+        )));
+    }
     if is_readiness_check(request.request()) {
         http::note_kind(request.request());
         return http::admit(request, next).await;
@@ -33,6 +43,20 @@ pub(super) async fn route(guards: Data<Guards>, request: ServiceRequest, next: N
         return Ok(request.error_response(problem));
     }
     http::admit(request, next).await
+}
+
+/// Whether a request is one that members send to each other. A relay must not open the clients' APIs of a hidden node.
+async fn is_between_nodes(request: &HttpRequest) -> bool {
+    let (Some(service), Some(caller)) = (request.app_data::<Data<Service>>(), gossip::caller_of(request)) else { return false };
+    let trusts = async || service.driver.trusts(caller).await.ok().and_then(Result::ok);
+    match (request.method(), request.path()) {
+        _ if http::Site::of(request).is_some() => false,
+        _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts().await == Some(true),
+        // These routes check the caller themselves, and let a newcomer show its admission.
+        (&Method::POST, path) => path.strip_prefix("/gossip/").is_some_and(|name| gossip::route_names().any(|route| route == name)),
+        (&Method::GET, "/status" | "/readyz") => trusts().await.is_some(),
+        _ => false,
+    }
 }
 
 /// Load balancers check a node under the name that they serve, or under any other. The answer has no secret.

@@ -41,6 +41,7 @@ use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::{self, Strangers};
 use gossip_cdn_runtime::peers::reports::Reports;
+use gossip_cdn_runtime::relays::Relay;
 use gossip_cdn_schema::links::{blob_in, is_payload};
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
@@ -80,6 +81,7 @@ pub struct State {
     /// Counts the uploads and messages that were aborted because they arrived too slowly.
     bodies_stalled: Counter,
     scrub: Scrub,
+    relay: Arc<Relay>,
     /// The status reports of other nodes.
     reports: Reports,
     started: Instant,
@@ -87,9 +89,9 @@ pub struct State {
 
 impl State {
     /// The state of a node that starts now, and whose store has that scrub.
-    pub fn new(scrub: Scrub, certificate_expiry: CertificateExpiry) -> Self {
+    pub fn new(scrub: Scrub, relay: Arc<Relay>, certificate_expiry: CertificateExpiry) -> Self {
         let (strangers, streams, requests, bodies_stalled, reports) = Default::default();
-        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, reports, started: Instant::now() }
+        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, relay, reports, started: Instant::now() }
     }
 
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {

@@ -146,7 +146,8 @@ fn buckets(service: &Service) -> Result<String, Error> {
 fn people(members: &[MemberView]) -> String {
     let entry = |view: &MemberView| {
         let (address, state) = (Text(&view.member.address), view.member.state.name());
-        let note = if view.is_self { " (this node)" } else { "" };
+        let notes = [(view.is_self, " (this node)"), (!view.member.relays().is_empty(), " (through a relay)")];
+        let note: String = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
         format!(
             "<li><a href=\"{address}/\" rel=\"noreferrer\">{address}</a><span>{} <b class=\"{state}\">{state}</b>{note}</span></li>",
             view.member.id

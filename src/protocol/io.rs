@@ -26,7 +26,7 @@ use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::item::{RecordKey, StateHash};
 use crate::model::keeping::KeepingChange;
 use crate::model::layout::{CopyCounts, Layout, LayoutChange, LayoutError};
-use crate::model::member::{Member, MemberState};
+use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::record::Record;
 use crate::model::summary::Root;
 use crate::model::time::WallTime;
@@ -417,6 +417,12 @@ pub struct Status {
     /// The addresses that members of another closed network have claimed in recent calls, while this node was the only
     /// node of a network that it founded. They cannot be verified.
     pub foreign_callers: Vec<String>,
+    /// Whether other members can call it.
+    pub reachability: Reachability,
+    /// The live members that cannot call it at its address.
+    pub blocked_callers: Vec<NodeId>,
+    /// The addresses of members without relays that have recently asked for a callback, and that it could not call.
+    pub uncallable: Vec<String>,
     /// Its bootstrap nodes, and whether the last registration there succeeded; `None` before the first one ended.
     pub bootstraps: BTreeMap<String, Option<bool>>,
     /// Counters since the start.
@@ -604,10 +610,16 @@ pub enum Event {
     Misbehaved(NodeId, Misbehaviour, String),
     /// Others believed this node suspect, dead or gone, so it raised its incarnation.
     Refuted(u64),
+    /// This node announces these relays from now on.
+    RelaysChanged(Vec<NodeId>),
+    /// This node has become unreachable, or is no longer unreachable.
+    Reachability(Reachability),
     /// No holder could provide the payload so far.
     NoHolder(ContentHash),
     /// The node at that address refuses to exchange members, for that reason.
     NotTaken(String, String),
+    /// The node at that address does not answer this node, which has yet to meet a member of its closed network.
+    EntranceSilent(String),
     /// A member of another closed network, which claims that address, has called this lone founder.
     ForeignCaller(String),
     /// This node was expelled from its closed network.

@@ -62,7 +62,7 @@ pub mod writes;
 pub use io::{Command, Event, Input, Output, Persist, Reply};
 pub use model::error::StoreError;
 pub use model::ids::{BlobId, ContentHash, NodeId, PublicKey, Sha256Digest};
-pub use model::member::{Member, MemberState};
+pub use model::member::{Member, MemberState, Reachability};
 pub use model::record::Record;
 pub use model::stamp::Stamp;
 pub use model::time::{Instant, Now, WallTime};

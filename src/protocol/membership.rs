@@ -3,7 +3,8 @@
 //! A member that this node can reach neither directly nor through other members ([`probing`]) becomes suspect. It
 //! refutes the suspicion with a higher incarnation number, or is declared dead when the suspicion times out. As in
 //! Lifeguard, that timeout depends on how many nodes suspect the member ([`suspicion`]) and on this node's own health
-//! (`health`). A member is also declared dead if another node answers at its address.
+//! (`health`). A member is also declared dead if another node answers at its address, unless it has relays
+//! ([`reachability`]).
 //!
 //! Nodes gossip **claims**, each of which states a member's address, incarnation and state. [`crate::model::member`]
 //! defines when one claim overrides another.
@@ -32,6 +33,7 @@ mod laws;
 mod live;
 mod network;
 pub mod probing;
+pub mod reachability;
 mod retry;
 pub mod suspicion;
 mod trust;
@@ -86,6 +88,8 @@ struct Peer {
     last_heard: Option<Instant>,
     /// The address answered with another id, so there is no use in calling it.
     address_taken: bool,
+    /// The latest call to it has failed.
+    is_silent: bool,
     suspicion: Option<Suspected>,
     /// When it was last told that it is believed dead, left or forgotten.
     told: Option<Instant>,
@@ -93,7 +97,7 @@ struct Peer {
 
 impl Peer {
     fn new(member: Member, hash: u64) -> Self {
-        Self { member, hash, last_heard: None, address_taken: false, suspicion: None, told: None }
+        Self { member, hash, last_heard: None, address_taken: false, is_silent: false, suspicion: None, told: None }
     }
 }
 
@@ -339,11 +343,23 @@ impl Membership {
 
     /// Whether this node may call that address now. It always may if the member has answered there, or is
     /// trusted and has signed it.
-    pub fn may_call(&mut self, target: &Target) -> bool {
+    pub fn may_call(&mut self, target: &Target, is_callback: bool) -> bool {
         let is_proven = |id: NodeId| {
             (self.has_met(id) || self.trusted.contains(id)) && self.peers.get(&id).is_some_and(|peer| peer.member.address == target.address)
         };
-        target.id.is_some_and(is_proven) || self.unproven.admits(&target.address)
+        // A hidden member fails its first calls. That must delay neither its callback nor the calls through its relays.
+        let is_relayed = || target.id.and_then(|id| self.member(id)).is_some_and(|member| !member.relays().is_empty());
+        if target.id.is_some_and(is_proven) {
+            return true;
+        }
+        let route = if is_callback {
+            "callback "
+        } else if is_relayed() {
+            "relayed "
+        } else {
+            ""
+        };
+        self.unproven.admits(&format!("{route}{}", target.address))
     }
 
     /// Time has passed.
@@ -586,9 +602,15 @@ impl Membership {
         }
     }
 
+    /// The incarnation to raise to for a change of this node's claim.
+    pub(crate) fn next_incarnation(&mut self) -> u64 {
+        self.refuted += 1;
+        self.refuted
+    }
+
     /// Signs this node's claim, for the incarnation that it has now.
-    pub(crate) fn sign(&mut self, credentials: &Credentials) {
-        self.be(credentials.sign_claim(self.me.clone()));
+    pub(crate) fn sign(&mut self, credentials: &Credentials, relays: Vec<NodeId>) {
+        self.be(credentials.sign_claim_with(self.me.clone(), relays));
     }
 
     /// This node is about to stop.

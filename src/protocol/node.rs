@@ -22,6 +22,7 @@ mod history;
 mod membership;
 mod peers;
 mod placement;
+mod reachability;
 mod readiness;
 mod recovery;
 mod sync;
@@ -53,6 +54,7 @@ use crate::membership::duplicates::Uniqueness;
 use crate::membership::incidents::Incidents;
 use crate::membership::lan::Lan;
 use crate::membership::probing::Probes;
+use crate::membership::reachability::Callbacks;
 use crate::model::admission::{Credentials, Expulsion};
 use crate::model::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::model::error::StoreError;
@@ -60,7 +62,7 @@ use crate::model::grant::ledger::{Ledger, LedgerError};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::item::{ItemHasher, RecordKey};
 use crate::model::layout::{LayoutError, PlacementConfig};
-use crate::model::member::{Member, MemberState};
+use crate::model::member::{Member, MemberState, Reachability};
 use crate::model::schedule::Schedule;
 use crate::model::stamp::HybridClock;
 use crate::model::time::{Instant, Now};
@@ -168,6 +170,10 @@ enum Purpose {
     Ask(NodeId, NodeId),
     /// A probe of that node on a peer's behalf.
     Vouch(NodeId, PeerCall),
+    /// Asks that member for a callback.
+    Witness(NodeId),
+    /// The callback for which that member has asked.
+    Callback(NodeId, PeerCall),
     /// Tells a suspect that it is suspected, and calls it thereby.
     Warning(NodeId),
     Farewell,
@@ -180,6 +186,8 @@ struct After {
     keys: Vec<RecordKey>,
     write: Option<(ClientCall, Written, RecordKey, Copying)>,
     incarnation: Option<u64>,
+    /// The incarnation announces other relays, and refutes nothing.
+    is_for_relays: bool,
     /// Replies that reveal what is being persisted.
     replies: Vec<(ClientCall, Reply)>,
     forgotten: Option<(ClientCall, Member)>,
@@ -245,8 +253,12 @@ pub struct Node<S> {
     /// `None` if heartbeats are off.
     lan: Option<Lan>,
     probes: Probes,
-    /// The peers that asked for a probe, and until when each must get an answer.
+    /// The peers that asked for a probe or a callback, and until when each must get an answer.
     vouches: Schedule<PeerCall>,
+    callbacks: Callbacks,
+    last_reachability: Reachability,
+    /// Members without relays that this node could not call back.
+    uncallable: Incidents<()>,
     rumor_queues: RumorQueues,
     reconciliation: Reconciliation,
     served: Served,
@@ -313,11 +325,12 @@ impl<S: Store> Node<S> {
             key: identity.key,
             proof: None,
         };
-        let me = if let Some(credentials) = &config.credentials { credentials.sign_claim(me) } else { me };
         let hasher = ItemHasher::new(&config.cluster);
         // What the node knows from before it came into a closed network does not count there.
         let (own, mut members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == me.id);
         members.retain(|member| config.credentials.is_none() == member.proof.is_none());
+        let relays = own.first().map_or(vec![], |own| own.relays().to_vec());
+        let me = if let Some(credentials) = &config.credentials { credentials.sign_claim_with(me, relays) } else { me };
         Ok(Self {
             history: Replica::new(me.id, config.voters, store.history(), now.instant)?.with(config.votes, config.retention),
             history_clients: HistoryClients::new(
@@ -341,6 +354,9 @@ impl<S: Store> Node<S> {
             credentials: config.credentials,
             allowances: Allowances::default(),
             clock: HybridClock::default(),
+            callbacks: Callbacks::new(me.relays().to_vec(), now.instant),
+            last_reachability: Reachability::Unknown,
+            uncallable: Incidents::default(),
             membership: Membership::new(me, members, hasher, now.instant),
             contacts: Contacts::new(config.bootstraps, introduced, now.instant),
             uniqueness: Uniqueness::new(identity.incarnation),
@@ -513,11 +529,11 @@ impl<S: Store> Node<S> {
         self.acks_due.extend(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
-            if let Some(credentials) = &self.credentials {
-                self.membership.sign(credentials);
+            self.sign_claim(out);
+            if !after.is_for_relays {
+                self.counters.refutations += 1;
+                out.push(Output::Event(Event::Refuted(incarnation)));
             }
-            self.counters.refutations += 1;
-            out.push(Output::Event(Event::Refuted(incarnation)));
             self.rumor_queues.tell_member(self.id(), None);
         }
         if let Some((call, written, key, copying)) = after.write {
@@ -628,6 +644,7 @@ impl<S: Store> Node<S> {
         self.history.check();
         self.lan.iter().for_each(Lan::check);
         self.probes.check();
+        self.callbacks.check();
         self.rumor_queues.check();
         self.reconciliation.check();
         self.served.check();

@@ -174,6 +174,8 @@ bugs! {
     VisibleEarly = "visible-early",
     /// A client can write any payload under the GUID of a key.
     KeyUnchecked = "key-unchecked",
+    /// A node changes its relays without a new incarnation number.
+    RelaysWithoutIncarnation = "relays-without-incarnation",
 }
 
 std::thread_local! {

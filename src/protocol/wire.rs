@@ -88,6 +88,8 @@ pub const MAX_FRESH_MEMBERS: usize = 256;
 pub const SMALL_CALL: Duration = Duration::from_secs(3);
 /// Timeout of a call that carries records, items or members. A guess: the largest body at 140 kB/s.
 pub const BULK_CALL: Duration = Duration::from_secs(30);
+/// The timeout of a request for a callback, which includes the callback.
+pub const CALLBACK: Duration = Duration::from_secs(6);
 /// Most acks in one message.
 pub const MAX_ACKS: usize = 1024;
 

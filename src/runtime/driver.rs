@@ -291,8 +291,17 @@ mod tests {
             Node::new(config, identity, vec![], vec![], read.clone(), [1; 32], clock.now())
         };
         let (handle, inbox) = channel(store.clone());
-        let (transfers, _) = Transfers::new(store.clone(), "test".into());
-        let mut driver = Driver::new(inbox, Box::new(build), clock, store, Peers::new(&OwnKey::new(|| [7; 32])), transfers, None).unwrap();
+        let (transfers, _) = Transfers::new(store.clone(), "test".into(), handle.routes().clone());
+        let mut driver = Driver::new(
+            inbox,
+            Box::new(build),
+            clock,
+            store,
+            Peers::new(&OwnKey::new(|| [7; 32]), handle.routes().clone()),
+            transfers,
+            None,
+        )
+        .unwrap();
         driver.core.handle(Input::Tick);
         (driver, handle, writer)
     }

@@ -325,7 +325,7 @@ async fn on_payload(request: HttpRequest, body: Payload, context: Data<PeerConte
     let (wire, body) = mpsc::channel(1);
     drop(context.tasks.spawn(async move {
         let _permit = permit;
-        relay(receiver, encoding, wire).await;
+        pump(receiver, encoding, wire).await;
     }));
     Ok(HttpResponse::Ok().insert_header(ContentType::octet_stream()).streaming(body_of(body)))
 }
@@ -337,7 +337,7 @@ type Passed = Option<io::Result<Bytes>>;
 /// The encoder then ends too, because its channel closes.
 ///
 /// This runs outside the connection, because the server does not poll a body while its reader takes nothing.
-async fn relay(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Result<()>>, wire: mpsc::Sender<Passed>) {
+async fn pump(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Result<()>>, wire: mpsc::Sender<Passed>) {
     let mut pace = Pace::start();
     while let Some(piece) = pieces.recv().await {
         let length = piece.len();
@@ -360,7 +360,7 @@ async fn relay(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Resul
     drop(timeout_at(pace.deadline, ended).await);
 }
 
-/// The output of a [`relay`] as a body. If the relay breaks off, the body ends with an error, which closes the
+/// The output of a [`pump`] as a body. If the pump breaks off, the body ends with an error, which closes the
 /// connection.
 fn body_of(passed: mpsc::Receiver<Passed>) -> impl Stream<Item = io::Result<Bytes>> {
     stream::unfold(Some(passed), |passed| async move {
@@ -405,8 +405,8 @@ mod tests {
 
     use super::*;
 
-    /// An encoder of that many pieces, a relay of them, and the resulting body.
-    fn relayed(count: usize, result: io::Result<()>) -> (impl Future<Output = ()>, impl Stream<Item = io::Result<Bytes>>) {
+    /// An encoder of that many pieces, a pump for them, and the resulting body.
+    fn pumped(count: usize, result: io::Result<()>) -> (impl Future<Output = ()>, impl Stream<Item = io::Result<Bytes>>) {
         let (sender, receiver) = mpsc::channel(PIECES);
         let encoding = spawn_blocking(move || {
             for _ in 0..count {
@@ -415,19 +415,19 @@ mod tests {
             result
         });
         let (wire, body) = mpsc::channel(1);
-        (relay(receiver, encoding, wire), body_of(body))
+        (pump(receiver, encoding, wire), body_of(body))
     }
 
     #[tokio::test]
     async fn a_body_ends_well_only_if_its_encoding_did() {
-        let (relay, body) = relayed(20, Ok(()));
+        let (pump, body) = pumped(20, Ok(()));
         let read = async { body.try_fold(0, async |sum, piece| Ok(sum + piece.len())).await };
-        assert_eq!(futures_util::future::join(relay, read).await.1.unwrap(), 20 * PIECE);
-        let (relay, body) = relayed(20, Err(io::ErrorKind::InvalidData.into()));
-        assert!(futures_util::future::join(relay, body.try_collect::<Vec<_>>()).await.1.is_err());
-        let (relay, body) = relayed(20, Ok(()));
+        assert_eq!(futures_util::future::join(pump, read).await.1.unwrap(), 20 * PIECE);
+        let (pump, body) = pumped(20, Err(io::ErrorKind::InvalidData.into()));
+        assert!(futures_util::future::join(pump, body.try_collect::<Vec<_>>()).await.1.is_err());
+        let (pump, body) = pumped(20, Ok(()));
         drop(body);
-        relay.await;
+        pump.await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -437,7 +437,7 @@ mod tests {
         (0..10).for_each(|_| sender.try_send(Bytes::from(vec![1; PIECE])).unwrap());
         let (wire, body) = mpsc::channel(1);
         let start = Instant::now();
-        relay(receiver, encoding, wire).await;
+        pump(receiver, encoding, wire).await;
         assert_eq!(start.elapsed().as_secs(), 34, "30 s, and 4 s for the piece on the wire");
         assert!(sender.is_closed());
         let mut body = std::pin::pin!(body_of(body));

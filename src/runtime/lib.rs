@@ -5,6 +5,7 @@
 //! | [`driver`] | the event loop: passes inputs to the core and performs its outputs |
 //! | [`peers`] | outgoing calls to other nodes, payload transfers, heartbeats on the local network |
 //! | [`gossip`] | incoming calls from other nodes: the routes under `/gossip/` |
+//! | [`relays`] | connections to nodes behind NAT, through other members |
 //! | [`enrolment`] | how a new node gets an invitation with the root key |
 //!
 //! Control messages go through the core. Payload bytes go directly between the network and the store.
@@ -13,3 +14,4 @@ pub mod driver;
 pub mod enrolment;
 pub mod gossip;
 pub mod peers;
+pub mod relays;

@@ -11,11 +11,12 @@
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called over plain HTTP.
 //! 6. Pins and read barriers have a pool of connections each. Their number follows the load of the clients, so if a peer
 //!    hangs, they could otherwise use up the connections that votes and probes need.
+//! 7. A callback tests the direct path as it is now, so it uses neither a relay nor a pooled connection.
 
 mod connector;
 mod enrolment;
 pub mod lan;
-mod relay;
+mod remote_payload;
 pub mod reports;
 mod throttle;
 mod transfers;
@@ -42,15 +43,17 @@ use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::{Identity, Store};
 use serde::{Deserialize, Serialize};
 
-use self::connector::{AnotherNode, connector, url};
+pub(crate) use self::connector::Dialer;
+use self::connector::{AnotherNode, url};
 pub use self::enrolment::{EnrolmentError, ask_for_invitation};
-pub use self::relay::Relay;
+pub use self::remote_payload::RemotePayload;
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
+use crate::relays::Routes;
 
 /// Largest status that a node may send, in bytes. A guess: it has some 5 KB, and more with every peer that misbehaved.
 const MAX_STATUS: usize = 1 << 20;
 /// How long connecting may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an idle connection is kept: shorter than a server keeps it, because awc does not repeat a request that
 /// meets a closing connection. A new one costs both ends half a millisecond, and 800 bytes.
 const KEPT: Duration = Duration::from_secs(120);
@@ -69,24 +72,28 @@ pub struct Peers {
     nodes: Client,
     pins: Client,
     barriers: Client,
+    callbacks: Client,
     bootstraps: Client,
+    routes: Routes,
 }
 
 impl Peers {
     /// Call and use this on a thread with a local task set: an arbiter.
-    pub fn new(own: &OwnKey) -> Self {
-        let [pins, barriers] = [MOST_FOR_CLIENTS; 2].map(|most| built(Connector::new().connector(connector(own)), most));
-        Self { nodes: client(own), pins, barriers, bootstraps: built(Connector::new(), MOST) }
+    pub fn new(own: &OwnKey, routes: Routes) -> Self {
+        let [nodes, pins, barriers] = [MOST, MOST_FOR_CLIENTS, MOST_FOR_CLIENTS].map(|most| client(own, routes.clone(), most));
+        let callbacks = client(own, Routes::default(), MOST);
+        Self { nodes, pins, barriers, callbacks, bootstraps: built(Connector::new(), MOST), routes }
     }
 
     /// Posts a request to a node.
     pub fn call(&self, target: Target, request: Envelope<Request>) -> impl Future<Output = Result<Envelope<Answer>, CallError>> + use<> {
         let kind = request.body.kind();
         let client = self.client_for(kind).clone();
-        let url = url(request.sender, target.key, &target.address, &["/gossip/", kind.name()].concat());
+        let url = url(&self.routes, request.sender, &target, &["/gossip/", kind.name()].concat());
         let json = json(&request.unnamed());
         async move {
-            let body = post(&client, &url, json?, kind.timeout()).await?;
+            let request = if kind == Kind::Callback { client.post(url).force_close() } else { client.post(url) };
+            let body = post(request, json?, kind.timeout()).await?;
             kind.read_answer(&body).map_err(|fault| CallError::Malformed(fault.to_string()))
         }
     }
@@ -96,6 +103,8 @@ impl Peers {
             &self.pins
         } else if kind == Kind::Barrier {
             &self.barriers
+        } else if kind == Kind::Callback {
+            &self.callbacks
         } else {
             &self.nodes
         }
@@ -105,7 +114,7 @@ impl Peers {
     pub fn join(&self, address: String, join: Envelope<Join>) -> impl Future<Output = Result<Introduction, CallError>> + use<> {
         let client = self.bootstraps.clone();
         async move {
-            let body = post(&client, &format!("{address}/join"), json(&join)?, SMALL_CALL).await?;
+            let body = post(client.post(format!("{address}/join")), json(&join)?, SMALL_CALL).await?;
             let answer: Envelope<Introduction> = serde_json::from_slice(&body).map_err(|fault| CallError::Malformed(fault.to_string()))?;
             if answer.cluster != join.cluster {
                 return Err(CallError::Refused(format!("it belongs to the cluster {:?}", answer.cluster)));
@@ -116,13 +125,13 @@ impl Peers {
 
     /// A client's request, addressed to another node. `Via` keeps that node from taking it for one of its own machine.
     pub fn passed_on(&self, from: NodeId, to: &Target, head: &actix_web::dev::RequestHead) -> ClientRequest {
-        let url = url(from, to.key, &to.address, head.uri.path_and_query().map_or("/", |target| target.as_str()));
+        let url = url(&self.routes, from, to, head.uri.path_and_query().map_or("/", |target| target.as_str()));
         self.nodes.request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"))
     }
 
     /// Whether a node answers, and is neither about to stop nor catching up after its start.
     pub async fn is_running(&self, from: NodeId, to: &Target) -> bool {
-        let url = url(from, to.key, &to.address, "/readyz");
+        let url = url(&self.routes, from, to, "/readyz");
         let Ok(answer) = send(self.nodes.get(url), Bytes::new(), SMALL_CALL, MAX_STATUS).await else { return false };
         let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         problem["type"].as_str().is_none_or(|kind| !kind.ends_with(":stopping") && !kind.ends_with(":catching-up"))
@@ -130,7 +139,7 @@ impl Peers {
 
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
     async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {
-        let url = url(from, to.key, &to.address, "/status");
+        let url = url(&self.routes, from, to, "/status");
         let answer = send(self.nodes.get(url), Bytes::new(), time_limit, MAX_STATUS).await.ok()?;
         (answer.status == StatusCode::OK).then_some(answer.body)
     }
@@ -150,15 +159,15 @@ pub async fn public_invitation(address: &str) -> Option<Result<Invitation, Strin
 }
 
 /// Posts a message and returns the body of a 200. Sending, waiting and reading take at most `time_limit` together.
-async fn post(client: &Client, url: &str, json: Bytes, time_limit: Duration) -> Result<Bytes, CallError> {
+async fn post(request: ClientRequest, json: Bytes, time_limit: Duration) -> Result<Bytes, CallError> {
     // Otherwise awc names the encoding that it takes, in 27 bytes of each call.
-    let request = client.post(url).content_type("application/json").no_decompress();
+    let (url, request) = (request.get_uri().clone(), request.content_type("application/json").no_decompress());
     let Answered { status, content_type, body } = send(request, json, time_limit, MAX_BODY).await?;
     if status == StatusCode::OK {
         return Ok(body);
     }
     let fault = fault_of(status, content_type.as_ref(), &body);
-    tracing::debug!(url, %status, "a request to another node was rejected: {fault:?}");
+    tracing::debug!(%url, %status, "a request to another node was rejected: {fault:?}");
     Err(fault)
 }
 
@@ -182,8 +191,8 @@ pub fn host_of(url: &str) -> Option<String> {
 }
 
 /// A client for other nodes. It is not `Send`, so each thread that calls has its own.
-fn client(own: &OwnKey) -> Client {
-    built(Connector::new().connector(connector(own)), MOST)
+fn client(own: &OwnKey, routes: Routes, most: usize) -> Client {
+    built(Connector::new().connector(Dialer::new(own, routes).connector()), most)
 }
 
 /// The timeout covers the wait for a free connection, connecting, sending, and the head of the answer. awc has none for
@@ -285,6 +294,7 @@ mod tests {
     use gossip_cdn_protocol::ContentHash;
     use gossip_cdn_protocol::wire::{Holds, MembersRequest, PinRequest, VERSION};
     use gossip_cdn_server::serve;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
@@ -308,7 +318,7 @@ mod tests {
         let address = format!("http://{}", listener.local_addr().unwrap());
         let key = Arc::new(OwnKey::new(|| [2; 32]).server());
         let tls: serve::ChooseTls = Arc::new(move |_, _| Some(Arc::clone(&key)));
-        let settings = serve::Settings { workers: Some(1), drain: Duration::ZERO, tls: Some(tls), max_waiting: None };
+        let settings = serve::Settings { workers: Some(1), drain: Duration::ZERO, tls: Some(tls), ..serve::Settings::default() };
         actix_web::rt::spawn(serve::serve(listener, settings, app, |_, _| ()).unwrap());
         address
     }
@@ -340,7 +350,7 @@ mod tests {
 
     #[actix_web::test]
     async fn only_a_node_that_speaks_gives_a_sign_of_life() {
-        let (server, peers) = (server(), Peers::new(&own()));
+        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
         for (status, fault) in [
             (404, CallError::Unreachable),
             (502, CallError::Unreachable),
@@ -357,15 +367,45 @@ mod tests {
 
     #[actix_web::test]
     async fn a_call_reaches_the_node_that_it_is_for_or_nobody() {
-        let (server, peers) = (server(), Peers::new(&own()));
+        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
         let call = async |id: NodeId| peers.call(Target::new(Some(id), format!("{server}/503")), members()).await;
         assert_eq!(call(served()).await, Err(CallError::Busy));
         assert_eq!(call(NodeId::from_public_key(&[3; 32])).await, Err(CallError::AnotherNode(served())));
     }
 
+    /// A relay for one caller. It joins the caller to the node at `target`, or else answers in that node's place.
+    async fn relay(target: Option<String>) -> Target {
+        let (listener, key) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), OwnKey::new(|| [3; 32]));
+        let relay =
+            Target::new(Some(NodeId::from_public_key(&key.public().unwrap().0)), format!("http://{}", listener.local_addr().unwrap()));
+        actix_web::rt::spawn(async move {
+            let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(key.server()));
+            let mut caller = acceptor.accept(listener.accept().await?.0).await?;
+            caller.read_exact(&mut [0; 17]).await?;
+            caller.write_u8(1).await?;
+            let mut caller = caller.into_inner().0;
+            let Some(target) = target else {
+                return acceptor.accept(caller).await?.write_all(b"HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n").await;
+            };
+            let mut target = tokio::net::TcpStream::connect(target.trim_start_matches("http://")).await?;
+            tokio::io::copy_bidirectional(&mut caller, &mut target).await.map(drop)
+        });
+        relay
+    }
+
+    #[actix_web::test]
+    async fn a_relay_can_lead_to_a_node_but_cannot_answer_for_it() {
+        for (target, error) in [(Some(server()), CallError::Busy), (None, CallError::Unreachable)] {
+            let routes = Routes::default();
+            routes.replace(members().sender, [(served(), vec![relay(target).await], true)].into_iter());
+            let hidden = Target::new(Some(served()), "http://127.0.0.1:1/503".into());
+            assert_eq!(Peers::new(&own(), routes).call(hidden, members()).await, Err(error));
+        }
+    }
+
     #[actix_web::test]
     async fn a_bulk_call_may_take_longer_than_a_small_one() {
-        let (server, peers) = (server(), Peers::new(&own()));
+        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
         let small = message(Request::Holds(Holds { hash: ContentHash([1; 32]) }));
         let calls = [small, members()].map(|request| peers.call(anybody(format!("{server}/200")), request));
         let [small, bulk] = futures_util::future::join_all(calls).await.try_into().unwrap();
@@ -376,7 +416,7 @@ mod tests {
 
     #[actix_web::test]
     async fn pins_that_hang_leave_connections_for_other_calls() {
-        let (server, peers) = (server(), Peers::new(&own()));
+        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
         // This peer never accepts a connection, so no handshake ends.
         let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let pin = || message(Request::Pin(PinRequest { history: uuid::Uuid::nil(), pins: vec![] }));

@@ -61,7 +61,7 @@ use send_wrapper::SendWrapper;
 use self::access::On;
 pub use self::bridge::serve;
 use self::errors::ApiError;
-pub use self::validation::is_s3;
+pub use self::validation::{is_s3, may_be_forwarded};
 
 /// The region that the node names. Clients may sign for any.
 const REGION: &str = "gossip";

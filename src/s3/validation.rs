@@ -45,6 +45,11 @@ pub fn is_s3(request: &HttpRequest) -> bool {
     has_header || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
 }
 
+/// Whether an S3 request is about multipart uploads. Nodes forward only such requests to each other.
+pub fn may_be_forwarded(request: &HttpRequest) -> bool {
+    parameters(request).any(|(name, _)| name == "uploadId" || name == "uploads")
+}
+
 /// Refuses what the node does not do, and signatures that do not cover enough.
 pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     let headers = call.request.headers();

@@ -26,6 +26,11 @@ pub struct MemberView {
     /// The member's base URL.
     #[schema(example = "http://127.0.0.1:7701")]
     pub address: String,
+    /// The ids of the members that relay connections to this one, because it is behind NAT or a firewall. Absent if it
+    /// needs no relay.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub relays: Vec<String>,
     /// `alive`, `suspect`, `dead`, `left` or `forgotten`. A bootstrap node reports only `alive`, `dead` and `left`, and
     /// considers a member dead after 15 seconds without contact.
     #[schema(example = "alive")]
@@ -92,6 +97,7 @@ impl MemberView {
         Self {
             id: member.id.to_string(),
             address: member.address.clone(),
+            relays: member.relays().iter().map(ToString::to_string).collect(),
             state: member.shown_state(),
             incarnation: member.incarnation,
             last_seen: last_seen.map(rfc3339),

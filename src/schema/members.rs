@@ -25,6 +25,11 @@ pub struct MemberResponse {
     pub id: String,
     /// The member's base URL.
     pub address: String,
+    /// The ids of the members that relay connections to this one, because it is behind NAT or a firewall. Absent if it
+    /// needs no relay.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub relays: Vec<String>,
     /// The name of the member's owner. Present only in a closed network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,

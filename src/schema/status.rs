@@ -27,6 +27,14 @@ pub struct StatusResponse {
     /// The addresses of members of another closed network that have called in the last two minutes, while this node was
     /// alone in a network that it created. This node may have lost its data folder. The addresses are not verified.
     pub foreign_callers: Vec<String>,
+    /// Whether other members can connect to this node: `direct`, `relayed` (some need a relay), `unreachable`,
+    /// `checking`, or `unknown` (no member has called yet).
+    pub reachability: &'static str,
+    /// The ids of the live members that cannot connect to this node at its address.
+    pub blocked_callers: Vec<String>,
+    /// The addresses of members without relays that have called in the last two minutes, and to which this node cannot
+    /// connect.
+    pub uncallable: Vec<String>,
     /// The addresses of the members that this node's invitation named.
     pub entrances: Vec<String>,
     /// The node's software version.

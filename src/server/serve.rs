@@ -14,6 +14,7 @@
 
 mod connection;
 mod read_ahead;
+mod tunnels;
 
 use std::fmt::Debug;
 use std::io;
@@ -29,7 +30,7 @@ use actix_http::error::DispatchError;
 use actix_http::{Extensions, HttpService, Protocol, Request, Response};
 use actix_rt::net::TcpStream;
 use actix_server::{GracefulShutdownSignal, Server};
-use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, apply_fn_factory, fn_service, map_config};
+use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, fn_factory, fn_service, map_config};
 use actix_web::body::MessageBody;
 use actix_web::dev::AppConfig;
 use rustls::ServerConfig;
@@ -41,6 +42,7 @@ use tokio_rustls::LazyConfigAcceptor;
 pub(crate) use self::connection::Connection;
 use self::connection::Connections;
 pub use self::connection::ResponseBody;
+pub use self::tunnels::{Relayed, Tunnels};
 use crate::pool::Client;
 use crate::stream::Stream;
 
@@ -75,6 +77,8 @@ pub struct Settings {
     pub tls: Option<ChooseTls>,
     /// Most connections that have no admitted request; unlimited if `None`.
     pub max_waiting: Option<usize>,
+    /// How to take part in relaying; not at all if `None`.
+    pub tunnels: Option<Tunnels>,
 }
 
 /// Listens on `address`, which the error names.
@@ -125,12 +129,12 @@ where
     <S::Service as Service<Request>>::Future: 'static,
     B: MessageBody + 'static,
 {
-    let Settings { workers, drain, tls, max_waiting } = settings;
+    let Settings { workers, drain, tls, max_waiting, tunnels } = settings;
     let workers = workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(2, NonZero::get)).max(1);
     let server = Server::build().disable_signals().shutdown_timeout(drain.as_secs()).workers(workers);
     let stopping = server.graceful_shutdown_signal();
     let make = move || {
-        let (stopping, tls, greet) = (stopping.clone(), tls.clone(), greet.clone());
+        let (stopping, tls, greet, tunnels) = (stopping.clone(), tls.clone(), greet.clone(), tunnels.clone());
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(HEAD_TIMEOUT)
@@ -138,22 +142,23 @@ where
             .graceful_shutdown_signal(move || notified(stopping.clone()))
             .on_connect_ext(move |accepted: &Accepted, data: &mut Extensions| {
                 data.insert(Rc::clone(&accepted.connection));
+                if accepted.is_relayed {
+                    data.insert(Relayed);
+                }
                 greet(&accepted.stream, data);
             });
         let app = app().into_factory().map_err(|fault| fault.into().error_response());
-        let accept = fn_service(move |(tcp, connection)| accept(tcp, connection, tls.clone()));
-        let http = accept.and_then(http.finish(map_config(app, |()| AppConfig::default())));
+        let http = Rc::new(http.finish(map_config(app, |()| AppConfig::default())));
         let connections = max_waiting.map(|most| Connections::new(most / workers));
-        apply_fn_factory(http, move |tcp: TcpStream, http| {
-            let client = tcp.peer_addr().map_or(Client::Everybody, |peer| Client::at(peer.ip()));
-            let connection = Connection::new(connections.clone(), client);
-            let serving = Box::pin(http.call((tcp, Rc::clone(&connection))));
+        fn_factory(move || {
+            let (http, tls, tunnels, connections) = (http.new_service(()), tls.clone(), tunnels.clone(), connections.clone());
             async move {
-                tokio::select! {
-                    biased;
-                    () = connection.expired() => Ok(()),
-                    served = serving => served,
+                let worker = Rc::new(Worker { http: http.await?, tls, tunnels, connections });
+                if let Some(tunnels) = worker.tunnels.clone() {
+                    let worker = Rc::clone(&worker);
+                    actix_rt::spawn(tunnels.each_relayed(move |tcp| drop(actix_rt::spawn(Rc::clone(&worker).serve(tcp, true)))));
                 }
+                Ok::<_, ()>(fn_service(move |tcp| Rc::clone(&worker).serve(tcp, false)))
             }
         })
     };
@@ -164,41 +169,66 @@ async fn notified(stopping: GracefulShutdownSignal) {
     stopping.notified().await;
 }
 
-/// Finds out whether a client begins with TLS, and if so answers it.
-async fn accept(
-    tcp: TcpStream,
-    connection: Rc<Connection>,
+/// What one thread needs to serve connections.
+struct Worker<H> {
+    http: H,
     tls: Option<ChooseTls>,
-) -> Result<(Accepted, Protocol, Option<SocketAddr>), DispatchError> {
-    let peer = tcp.peer_addr().ok();
-    let begun = async {
+    tunnels: Option<Tunnels>,
+    connections: Option<Rc<Connections>>,
+}
+
+impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error = DispatchError>> Worker<H> {
+    /// Serves a connection until it ends, or until a relay takes it over.
+    async fn serve(self: Rc<Self>, tcp: TcpStream, is_relayed: bool) -> Result<(), DispatchError> {
+        let peer = tcp.peer_addr().ok();
+        let connection = Connection::new(self.connections.clone(), peer.map_or(Client::Everybody, |peer| Client::at(peer.ip())));
+        let serving = Box::pin(async {
+            let stream = self.accept(tcp, peer, is_relayed).await?;
+            match &self.tunnels {
+                Some(tunnels) if tunnels.is_for_relay(&stream) => (tunnels.relay)(stream),
+                _ => self.http.call((Accepted { stream, connection: Rc::clone(&connection), is_relayed }, Protocol::Http1, peer)).await?,
+            }
+            Ok(())
+        });
+        tokio::select! {
+            biased;
+            () = connection.expired() => Ok(()),
+            served = serving => served,
+        }
+    }
+
+    /// Finds out whether a client begins with TLS, and if so answers it.
+    async fn accept(&self, tcp: TcpStream, peer: Option<SocketAddr>, is_relayed: bool) -> io::Result<Stream> {
         tcp.set_nodelay(true)?;
-        let Some(choose) = tls else { return Ok(Stream::Plain(tcp)) };
-        let mut first = [0];
-        timeout(HEAD_TIMEOUT, tcp.peek(&mut first)).await??;
-        if first != [TLS_HANDSHAKE] {
+        let only = self.tunnels.as_ref().filter(|_| is_relayed).map(|tunnels| Arc::clone(&tunnels.for_nodes));
+        if only.is_none() && (self.tls.is_none() || !begins_with_tls(&tcp).await?) {
             return Ok(Stream::Plain(tcp));
         }
         let shaking = async {
             let begun = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-            let config = choose(&begun.client_hello(), peer).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let config = only.or_else(|| self.tls.as_ref()?(&begun.client_hello(), peer)).ok_or(io::ErrorKind::ConnectionRefused)?;
             begun.into_stream_with(config, |tls| tls.set_buffer_limit(Some(TLS_BUFFER))).await
         };
         Ok(Stream::Tls(Box::new(timeout(HANDSHAKE_TIMEOUT, shaking).await??.into())))
-    };
-    let begun: io::Result<Stream> = begun.await;
-    Ok((Accepted { stream: begun.map_err(DispatchError::Io)?, connection }, Protocol::Http1, peer))
+    }
+}
+
+async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    timeout(HEAD_TIMEOUT, tcp.peek(&mut first)).await??;
+    Ok(first == [TLS_HANDSHAKE])
 }
 
 /// A stream that reads as much as the state of its connection allows, and reports it there.
 struct Accepted {
     stream: Stream,
     connection: Rc<Connection>,
+    is_relayed: bool,
 }
 
 impl AsyncRead for Accepted {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (Self { stream, connection }, before) = (&mut *self, buffer.filled().len());
+        let (Self { stream, connection, .. }, before) = (&mut *self, buffer.filled().len());
         if let Some(limit) = ready!(connection.read_ahead.poll_limit(context)) {
             let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
             ready!(Pin::new(stream).poll_read(context, &mut limited))?;

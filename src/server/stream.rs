@@ -27,6 +27,17 @@ impl Stream {
         }
     }
 
+    /// Drops the TLS session without closing it, and returns the socket.
+    pub fn into_tcp(self) -> TcpStream {
+        match self {
+            Self::Plain(tcp) => tcp,
+            Self::Tls(tls) => match *tls {
+                TlsStream::Client(tls) => tls.into_inner().0,
+                TlsStream::Server(tls) => tls.into_inner().0,
+            },
+        }
+    }
+
     /// What the two ends agreed on; `None` if the connection is plain.
     pub fn tls(&self) -> Option<&CommonState> {
         if let Self::Tls(tls) = self { Some(tls.get_ref().1) } else { None }

@@ -101,6 +101,8 @@ pub enum Error {
     NotAdmitted,
     /// The network refuses this node.
     Refused,
+    /// No member can call this node, so none could fetch what it is given.
+    Unreachable,
     /// This node is stopping.
     Stopped,
     /// The store has failed.
@@ -230,6 +232,8 @@ impl Error {
                  was written; try again.".into()),
             Self::NotAdmitted => (K::Unavailable(1), "not-admitted-yet", "No member of the network has admitted this node yet, so it accepts no writes. Check that \
                  the node that made the invitation is running and reachable.".into()),
+            Self::Unreachable => (K::Unavailable(10), "unreachable", "No other node can connect to this one, so it accepts no writes: they could not be \
+                 copied. Use another node, and run `gossip-cdn doctor` here.".into()),
             Self::Refused => (K::Unavailable(60), "refused", "The network refuses this node, so it accepts no writes, and its data may be outdated. Use \
                  another node, and run `gossip-cdn doctor` at this one for the reason.".into()),
             Self::Stopped => (K::Unavailable(5), "stopping", "This node is stopping.".into()),

@@ -103,7 +103,7 @@ impl Service {
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
         move || Self {
-            peers: Peers::new(&own_key(&store)),
+            peers: Peers::new(&own_key(&store), driver.routes().clone()),
             store: store.clone(),
             driver: driver.clone(),
             settings: Arc::clone(&settings),

@@ -5,21 +5,21 @@
 //! 1. This node's disk, or its remote tier (an external object store behind the disk).
 //! 2. A peer, through this node's cache. The content must fit in the cache, and its first byte must arrive within
 //!    `CACHE_TIMEOUT`.
-//! 3. A node that should have a replica. The bytes are relayed: they go to the client without being stored here.
+//! 3. A node that should have a replica. The bytes are passed on: they go to the client without being stored here.
 //! 4. Any member that has a copy, with a longer timeout. The content is stored on this node.
-//! 5. Any member that has a copy, by relay. This is tried only if this node has no space or its remote tier is failing.
+//! 5. Any member that has a copy, as in 3. This is tried only if this node has no space or its remote tier is failing.
 //!
 //! A version may be overwritten while it is being opened. This node then no longer fetches it, but its holders keep it
 //! for a short time. So the read continues as follows ([`Service::read`]).
 //!
-//! 6. Any live member, by relay. The reader stays with its version, so a fast writer cannot starve it.
+//! 6. Any live member, without storing the bytes. The reader stays with its version, so a fast writer cannot starve it.
 //! 7. If no member has the bytes any more, the read starts again with the new version.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, VersionId};
-use gossip_cdn_runtime::peers::{self, Relay};
+use gossip_cdn_runtime::peers::{self, RemotePayload};
 use gossip_cdn_store::ReadView;
 use tokio::time::{Instant, sleep};
 
@@ -92,7 +92,7 @@ impl Service {
                 let is_lost = self.health.checker.is_lost(found.blob, found.version, found.payload.clone());
                 return Err(if Box::pin(is_lost).await? { Error::Lost } else { error }.into());
             }
-            if let Ok(opened) = self.relay(&found.payload, self.live_members().await?, from).await {
+            if let Ok(opened) = self.pass_on(&found.payload, self.live_members().await?, from).await {
                 return Ok((found, selected, opened));
             }
             // The client's access may rest on the old version being public.
@@ -144,28 +144,28 @@ impl Service {
             {
                 return Ok(opened);
             }
-            if let Ok(opened) = self.relay(payload, keepers, from).await {
+            if let Ok(opened) = self.pass_on(payload, keepers, from).await {
                 return Ok(opened);
             }
         }
         match self.blobs.open(blob, payload, here, from).await {
             Err(Error::NoRoom) => {
                 let holders = self.driver.holders(blob).await?.filter(|found| found.version == version).ok_or(Error::NoRoom)?.holders;
-                self.relay(payload, holders, from).await
+                self.pass_on(payload, holders, from).await
             }
             Err(Error::RemoteTierUnavailable) => {
                 let (mut holders, me) =
                     (self.driver.holders(blob).await?.ok_or(Error::RemoteTierUnavailable)?.holders, self.store.identity().id);
                 holders.retain(|holder| holder.id != me);
-                self.relay(payload, holders, from).await.or(Err(Error::RemoteTierUnavailable))
+                self.pass_on(payload, holders, from).await.or(Err(Error::RemoteTierUnavailable))
             }
             opened => opened,
         }
     }
 
-    async fn relay(&self, payload: &Payload, holders: Vec<Member>, from: u64) -> Result<Opened, Error> {
+    async fn pass_on(&self, payload: &Payload, holders: Vec<Member>, from: u64) -> Result<Opened, Error> {
         let (peers, head) = (self.peers.clone(), peers::head(&self.store, &self.settings.cluster));
-        let relay = Relay { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size };
-        self.blobs.pass_on(relay, from).await
+        let remote = RemotePayload { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size };
+        self.blobs.pass_on(remote, from).await
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::Status;
 use gossip_cdn_protocol::node::{Acceptance, STARTUP_WAIT};
-use gossip_cdn_protocol::{Node, Now, Store as _};
+use gossip_cdn_protocol::{Node, Now, Reachability, Store as _};
 use gossip_cdn_store::Store;
 
 use crate::{Error, Service};
@@ -20,6 +20,9 @@ pub struct Signs {
     is_alone: bool,
     is_pending: bool,
     is_refused: bool,
+    /// It reaches members, but has yet to be called by one.
+    awaits_call: bool,
+    is_unreachable: bool,
     is_hanging: bool,
     is_full: bool,
     /// It gives no space, so it serves current data but accepts no uploads.
@@ -51,7 +54,7 @@ impl Signs {
     }
 
     fn of(node: &Node<Store>, now: Now, uptime: Duration) -> Result<Self, Error> {
-        let Status { history, live_members, bootstraps, .. } = node.status(now)?;
+        let Status { history, live_members, bootstraps, reachability, .. } = node.status(now)?;
         let expects_others = node.network().is_some() || live_members > 1 || bootstraps.values().any(|joined| *joined != Some(false));
         // A node without a history has no log that it could fall behind, and one without peers misses no gossip.
         let drops_records = node.has_other_members() && !node.records().store().has_room(0);
@@ -60,6 +63,8 @@ impl Signs {
             is_alone: node.is_cut_off(),
             is_pending: node.acceptance() == Acceptance::Pending,
             is_refused: node.acceptance() == Acceptance::Refused,
+            awaits_call: reachability == Reachability::Checking,
+            is_unreachable: reachability == Reachability::Unreachable,
             is_hanging: false,
             is_full: drops_records || history.founding.is_some() && !history.has_room,
             is_draining: node.is_draining(),
@@ -74,8 +79,10 @@ impl Signs {
         let is_behind = self.awaits_reconciliation
             || self.is_starting && (self.awaits_news || self.lacks_records)
             || self.lacks_records && !self.is_alone;
-        let (code, why) = if self.is_refused || self.is_pending {
-            let (_, code, why) = if self.is_refused { Error::Refused } else { Error::NotAdmitted }.describe();
+        let refusals =
+            [(self.is_refused, Error::Refused), (self.is_pending, Error::NotAdmitted), (self.is_unreachable, Error::Unreachable)];
+        let (code, why) = if let Some((_, refusal)) = refusals.into_iter().find(|(applies, _)| *applies) {
+            let (_, code, why) = refusal.describe();
             return Some((code, why));
         } else if self.is_hanging {
             ("disk-hangs", "The disk of this node has not responded for ten seconds, so its data may be outdated.")
@@ -83,6 +90,8 @@ impl Signs {
             ("behind-full-disk", "The disk of this node is too full to apply new writes, so its data may be outdated.")
         } else if is_behind {
             ("catching-up", "This node is catching up with the others.")
+        } else if self.awaits_call {
+            ("catching-up", "This node is finding out whether the others can connect to it.")
         } else {
             return None;
         };
@@ -106,6 +115,8 @@ mod tests {
             (Signs { lacks_records: true, is_alone: true, ..healthy }, true),
             (Signs { awaits_reconciliation: true, ..healthy }, false),
             (Signs { is_refused: true, ..healthy }, false),
+            (Signs { awaits_call: true, ..healthy }, false),
+            (Signs { is_unreachable: true, ..healthy }, false),
             (Signs { is_hanging: true, ..healthy }, false),
             (Signs { is_full: true, ..healthy }, false),
         ] {

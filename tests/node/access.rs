@@ -15,6 +15,7 @@ mod public;
 mod public_invitation;
 mod quotas;
 mod rejoining;
+mod relays;
 mod root_key;
 pub(crate) mod shared_links;
 mod strangers;

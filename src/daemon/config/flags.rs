@@ -176,6 +176,11 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_REPAIR_RATE")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) repair_rate: Option<Size>,
+    /// Rate limit for what this node relays between members behind NAT, in bytes per second for each calling member; 0
+    /// for no limit [default: 64MiB]
+    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RELAY_RATE")]
+    #[serde(deserialize_with = "as_flag")]
+    pub(super) relay_rate: Option<Size>,
     /// Time between scrubs, which verify all data stored on the node; 0 disables automatic scrubs [default: 30d]
     #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_SCRUB_INTERVAL")]
     #[serde(deserialize_with = "as_flag")]

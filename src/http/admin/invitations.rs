@@ -74,7 +74,10 @@ pub(crate) async fn invite(
     let seed = clock::entropy().map_err(Error::internal)?;
     // A newcomer believes the first list of members that it gets, so it must get it from a node that it will trust.
     let is_trusted = |member: &&Member| members.first().is_some_and(|me| [me.owner(), OwnerId::FOUNDER].contains(&member.owner()));
-    let entrances = entrances(members.iter().filter(is_trusted));
+    // If all those are hidden, the newcomer needs a guest that relays for them. It takes only entrances from that guest.
+    let needs_relay = members.iter().filter(is_trusted).all(|member| !member.relays().is_empty() || member.state != MemberState::Alive);
+    let is_relay = |member: &Member| needs_relay && members.first().is_some_and(|me| me.relays().contains(&member.id));
+    let entrances = entrances(members.iter().filter(|member| is_trusted(member) || is_relay(member)));
     let invitation = match &query.owner {
         None if !query.vote => key.invite(seed, until, nodes, entrances),
         Some(name) if nodes == 1 => {
@@ -191,11 +194,9 @@ async fn members(service: &Service) -> Result<Vec<Member>, Error> {
     Ok(service.driver.members().await?.into_iter().map(|view| view.member).collect())
 }
 
-/// Where a new node finds the first of these members.
+/// Where a new node finds the first of these members. Those that need no relay come first.
 fn entrances<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<Entrance> {
-    members
-        .filter(|member| member.state == MemberState::Alive)
-        .take(MAX_ENTRANCES)
-        .map(|member| Entrance::new(member.id, member.address.clone()))
-        .collect()
+    let mut alive = Vec::from_iter(members.filter(|member| member.state == MemberState::Alive));
+    alive.sort_by_key(|member| !member.relays().is_empty());
+    alive.into_iter().take(MAX_ENTRANCES).map(|member| Entrance::new(member.id, member.address.clone())).collect()
 }

@@ -96,6 +96,7 @@ async fn describe(service: &Service, views: &[MemberView]) -> Result<Vec<MemberR
     let describe = |MemberView { member, is_self, last_heard }: &MemberView| MemberResponse {
         id: member.id.to_string(),
         address: member.address.clone(),
+        relays: member.relays().iter().map(ToString::to_string).collect(),
         owner: member.owner_name().map(str::to_owned),
         owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
         overbooked: overbooked.contains(&member.id),

@@ -54,10 +54,10 @@ pub(crate) async fn metrics(
     buckets(&mut registry, &service)?;
     disk(&mut registry, &service);
     members(&mut registry, &status, &service.driver.members().await?);
-    pools(&mut registry, &service);
+    pools(&mut registry, &service, &state);
     gauges(&mut registry, &service, &state, &status, &placement, &service.store.usage());
     history(&mut registry, &status.history);
-    counters(&mut registry, &service, &status);
+    counters(&mut registry, &service, &state, &status);
     misbehaviour(&mut registry, &state, &status);
     super::health::register(&mut registry, &service).await?;
     exposition::respond(&request, &registry).map_err(HttpError)
@@ -112,9 +112,11 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
         Samples::Gauges(by_state.into()),
     );
     let voters = &status.history.epoch.voters;
+    let relays = members.iter().find(|view| view.is_self).map_or(0, |view| view.member.relays().len());
     let live = members.iter().filter(|view| is_answering(view) && voters.contains(&view.member.id)).count();
     let gauges = [
         ("voters_live", "Voters that are alive; strong buckets need more than half of all voters", live as u64),
+        ("relays", "Relays through which members connect to this node; 0 if it needs none", relays as u64),
         ("is_voter", "1 while this node is a voter", voters.contains(&status.id).into()),
         ("is_coordinator", "1 while this node is the leader that orders writes", (status.history.coordinator == Some(status.id)).into()),
     ];
@@ -133,10 +135,10 @@ fn clients(registry: &mut Registry, service: &Service, state: &State) {
 }
 
 /// The limited resources that clients share, and the limit on failed logins.
-fn pools(registry: &mut Registry, service: &Service) {
+fn pools(registry: &mut Registry, service: &Service, state: &State) {
     type Label = [(&'static str, &'static str); 1];
     let (used, refusals) = (Family::<Label, Gauge<u64, AtomicU64>>::default(), Family::<Label, Counter>::default());
-    for (name, pool) in service.all_pools() {
+    for (name, pool) in service.all_pools().into_iter().chain([("relay_connections", &state.relay.connections)]) {
         used.get_or_create(&[("pool", name)]).set(pool.used() as u64);
         refusals.get_or_create(&[("pool", name)]).inc_by(pool.refusals());
     }
@@ -205,7 +207,7 @@ fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
 }
 
 /// The counters of the core and the store.
-fn counters(registry: &mut Registry, service: &Service, status: &Status) {
+fn counters(registry: &mut Registry, service: &Service, state: &State, status: &Status) {
     let DamageCounts { payloads, replaced, records, .. } = service.store.damage();
     let (faults, reopenings) = service.store.error_counts();
     let of_store = [
@@ -216,8 +218,9 @@ fn counters(registry: &mut Registry, service: &Service, status: &Status) {
         ("payloads_replaced", "Damaged payloads replaced with an intact copy from another node", replaced),
         ("records_found_damaged", "Records found damaged at startup", records),
     ];
+    let relayed = ("relayed_bytes", "Bytes that this node has relayed between other members", state.relay.bytes());
     let of_core = counters::of_core(status.counters);
-    for (name, help, value) in of_store.into_iter().chain(of_core).chain(status::transfers(&service.store.traffic())) {
+    for (name, help, value) in of_store.into_iter().chain([relayed]).chain(of_core).chain(status::transfers(&service.store.traffic())) {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);
         registry.register(name, help, counter);

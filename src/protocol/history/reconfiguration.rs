@@ -8,6 +8,9 @@
 //! A voter that has been down for that long loses its vote without a replacement too, as long as [`MIN_VOTERS`] remain.
 //! Otherwise four sleeping laptops would end the majority of three servers.
 //!
+//! A hidden node, which others call through a relay, votes only to make up [`MIN_VOTERS`]: it depends on its relays, and
+//! tends to be a machine that is switched off.
+//!
 //! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even without a
 //! replacement. The delay lets a live voter refute a false report of its removal. A voter that is shutting down may
 //! resign ([`super::replica::Replica::retire`]).
@@ -33,7 +36,7 @@ use crate::model::time::Instant;
 /// A voter that has been gone for this long gives its vote to a learner that has caught up.
 pub(crate) const VOTER_GRACE: Duration = Duration::from_secs(60);
 /// The voters shrink to this number by themselves. Fewer could not lose another one.
-const MIN_VOTERS: usize = 3;
+pub(super) const MIN_VOTERS: usize = 3;
 /// How often a learner asks to become a voter.
 pub(super) const SEEKING: Duration = Duration::from_millis(500);
 /// How often a node checks for a vacancy.
@@ -55,11 +58,18 @@ struct Sealing {
     ask_at: Instant,
 }
 
+/// A learner that has asked for a vote.
+#[derive(Debug)]
+struct Candidate {
+    asked: Instant,
+    is_hidden: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
     /// The maximum number of voters.
     count: usize,
-    candidates: BTreeMap<NodeId, Instant>,
+    candidates: BTreeMap<NodeId, Candidate>,
     /// Since when each absent voter has been gone.
     gone: BTreeMap<NodeId, Instant>,
     /// A voter that is gone, and that an operator has forgotten or expelled.
@@ -84,10 +94,15 @@ impl Reconfiguration {
         self.count
     }
 
+    /// Whether that epoch has room for one more voter of that kind.
+    pub(super) fn has_vacancy(&self, epoch: &Epoch, is_hidden: bool) -> bool {
+        epoch.voters.len() < if is_hidden { self.count.min(MIN_VOTERS) } else { self.count }
+    }
+
     /// A learner asks to become a voter.
-    pub(super) fn on_candidate(&mut self, node: NodeId, now: Instant) {
+    pub(super) fn on_candidate(&mut self, node: NodeId, is_hidden: bool, now: Instant) {
         if self.candidates.len() < MAX_CANDIDATES || self.candidates.contains_key(&node) {
-            self.candidates.insert(node, now);
+            self.candidates.insert(node, Candidate { asked: now, is_hidden });
         }
     }
 
@@ -99,7 +114,7 @@ impl Reconfiguration {
         vacated_after: impl Fn(NodeId) -> Option<Duration>,
         now: Instant,
     ) {
-        self.candidates.retain(|node, asked| now.since(*asked) < CANDIDACY && is_live(*node) && !epoch.voters.contains(node));
+        self.candidates.retain(|node, candidate| now.since(candidate.asked) < CANDIDACY && is_live(*node) && !epoch.voters.contains(node));
         self.gone.retain(|node, _| epoch.voters.contains(node) && !is_live(*node));
         for voter in epoch.voters.iter().filter(|voter| !is_live(**voter)) {
             self.gone.entry(*voter).or_insert(now);
@@ -120,9 +135,9 @@ impl Reconfiguration {
         if let Some(forgotten) = self.forgotten.filter(|voter| epoch.voters.contains(voter)) {
             return Some(epoch.without(forgotten));
         }
-        let candidate = self.candidates.keys().next();
-        if let Some(candidate) = candidate.filter(|_| epoch.voters.len() < self.count) {
-            return Some(epoch.with(*candidate));
+        let candidate = self.candidates.iter().min_by_key(|(_, candidate)| candidate.is_hidden);
+        if let Some((node, _)) = candidate.filter(|(_, candidate)| self.has_vacancy(epoch, candidate.is_hidden)) {
+            return Some(epoch.with(*node));
         }
         let leaver = self.long_gone(now).min_by_key(|voter| self.gone.get(voter));
         leaver.filter(|_| candidate.is_some() || self.has_sleeper).map(|voter| epoch.without(voter))
@@ -252,7 +267,7 @@ mod tests {
     fn a_learner_that_asks_fills_a_vacancy() {
         let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
         assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), None);
-        reconfiguration.on_candidate(node(4), Instant(0));
+        reconfiguration.on_candidate(node(4), false, Instant(0));
         assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), Some(epoch.with(node(4))));
         reconfiguration.observe(&epoch, |_| true, |_| None, Instant(5_000_000));
         assert_eq!(reconfiguration.wanted(&epoch, Instant(5_000_000)), None, "it asks no more");
@@ -265,7 +280,7 @@ mod tests {
         let gone = |id: NodeId| id != node(3);
         reconfiguration.observe(&epoch, gone, |_| None, second(0));
         assert_eq!(reconfiguration.wanted(&epoch, second(70)), None);
-        reconfiguration.on_candidate(node(8), second(59));
+        reconfiguration.on_candidate(node(8), false, second(59));
         reconfiguration.observe(&epoch, gone, |_| None, second(59));
         assert_eq!(reconfiguration.wanted(&epoch, second(59)), None);
         assert_eq!(reconfiguration.wanted(&epoch, second(60)), Some(epoch.without(node(3))));
@@ -284,9 +299,18 @@ mod tests {
     }
 
     #[test]
+    fn a_hidden_learner_only_makes_up_three_voters_and_comes_after_a_reachable_one() {
+        let (mut reconfiguration, two) = (Reconfiguration::new(MAX_VOTERS), three().without(node(3)));
+        reconfiguration.on_candidate(node(4), true, Instant(0));
+        assert_eq!([&two, &three()].map(|epoch| reconfiguration.wanted(epoch, Instant(0))), [Some(two.with(node(4))), None]);
+        reconfiguration.on_candidate(node(5), false, Instant(0));
+        assert_eq!(reconfiguration.wanted(&two, Instant(0)), Some(two.with(node(5))));
+    }
+
+    #[test]
     fn no_voter_is_added_beyond_the_limit_but_none_is_removed() {
         let (mut reconfiguration, three) = (Reconfiguration::new(3), three());
-        reconfiguration.on_candidate(node(8), Instant(0));
+        reconfiguration.on_candidate(node(8), false, Instant(0));
         assert_eq!(reconfiguration.wanted(&three, Instant(0)), None);
         let two = three.without(node(3));
         assert_eq!(reconfiguration.wanted(&two, Instant(0)), Some(two.with(node(8))));

@@ -94,6 +94,11 @@ pub trait Network {
     /// Whether that node has answered this one at its address, and is no mere reader of the history.
     fn has_met(&self, node: NodeId) -> bool;
 
+    /// Whether that node, which may be this one, needs a relay.
+    fn is_hidden(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Whether this node takes from that one what it cannot check.
     fn trusts(&self, _node: NodeId) -> bool {
         true
@@ -232,6 +237,7 @@ pub struct Replica {
     usher: Option<NodeId>,
     /// The epoch in which this node gives up its vote.
     retires: Option<u64>,
+    fitness: voters::Fitness,
     /// Voters of the first epoch that were heard to belong to another history.
     gone_over: BTreeSet<NodeId>,
     /// Whether this node seeks a vote, and keeps one that it has.
@@ -292,6 +298,7 @@ impl Replica {
             seek_at: now,
             usher: None,
             retires: None,
+            fitness: voters::Fitness::Fit,
             gone_over: BTreeSet::new(),
         };
         for message in kept_ordered {
@@ -500,7 +507,7 @@ impl Replica {
             }
             Some(Then::Join(founding, renamed)) => {
                 let joined = Self::new(self.me, self.reconfiguration.count(), world.store, world.now.instant)?;
-                *self = joined.with(self.wants_vote, self.tail.retention);
+                *self = Self { fitness: self.fitness, ..joined.with(self.wants_vote, self.tail.retention) };
                 self.names.leave_none_out();
                 let accepted: Vec<MessageId> = renamed.values().copied().collect();
                 out.push(Effect::Renamed(renamed));

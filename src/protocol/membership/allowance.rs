@@ -31,7 +31,8 @@ pub(crate) const REFUSAL_THRESHOLD: Duration = Duration::from_secs(2);
 pub(crate) fn of_request(request: &Request) -> Duration {
     let scans = [Kind::Keeps, Kind::Handoff, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
         || matches!(request, Request::History(call) if matches!(call.ask, Ask::UpdateMe(_)));
-    if scans { Duration::from_millis(20) } else { Duration::from_micros(200) }
+    // A callback costs a handshake.
+    if scans || request.kind() == Kind::Callback { Duration::from_millis(20) } else { Duration::from_micros(200) }
 }
 
 /// The price of reading copies that a guest wants to leave: a second for 256 MiB, but so little that it is still heard.

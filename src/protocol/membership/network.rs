@@ -28,6 +28,10 @@ impl Network for Membership {
         Self::has_met(self, node) && self.speaks_for_history(node)
     }
 
+    fn is_hidden(&self, node: NodeId) -> bool {
+        Self::is_hidden(self, node)
+    }
+
     fn trusts(&self, node: NodeId) -> bool {
         Self::trusts(self, node)
     }

@@ -16,6 +16,8 @@ use crate::model::owner::{FOUNDER, OwnerId};
 
 /// Longest address, in bytes.
 pub const MAX_ADDRESS: usize = 256;
+/// The most relays of one member.
+pub const MAX_RELAYS: usize = 2;
 
 /// The believed state of a member. At the same incarnation, a later variant overrides an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -49,6 +51,39 @@ impl MemberState {
             Self::Left => "left",
             Self::Forgotten => "forgotten",
         }
+    }
+}
+
+/// Whether other members can call a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reachability {
+    /// No member has called since the start. The node may be alone, or cut off.
+    Unknown,
+    /// The node reaches a member, and waits for the first call.
+    Checking,
+    /// Members call it at its address.
+    Direct,
+    /// Members call it, and some of them need a relay for that.
+    Relayed,
+    /// The node reaches members, but they can call it neither directly nor through a relay.
+    Unreachable,
+}
+
+impl Reachability {
+    /// Its name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Checking => "checking",
+            Self::Direct => "direct",
+            Self::Relayed => "relayed",
+            Self::Unreachable => "unreachable",
+        }
+    }
+
+    /// Whether members are known to call the node.
+    pub fn is_called(self) -> bool {
+        matches!(self, Self::Direct | Self::Relayed)
     }
 }
 
@@ -90,6 +125,9 @@ pub enum MemberError {
     /// The address must be an `http://` or `https://` base URL without a path, of at most [`MAX_ADDRESS`] bytes.
     #[error("the address of a member is not a base URL such as http://127.0.0.1:7701")]
     InvalidAddress,
+    /// There may be at most [`MAX_RELAYS`].
+    #[error("a member has too many relays")]
+    TooManyRelays,
     /// An incarnation that no node can have reached.
     #[error("a member has an invalid incarnation number: {0}")]
     InvalidIncarnation(#[from] BeyondHorizon),
@@ -102,6 +140,9 @@ impl Member {
             return Err(MemberError::KeyMismatch);
         }
         horizon.counts([self.incarnation])?;
+        if self.relays().len() > MAX_RELAYS {
+            return Err(MemberError::TooManyRelays);
+        }
         if is_base_url(&self.address) { Ok(()) } else { Err(MemberError::InvalidAddress) }
     }
 
@@ -136,6 +177,11 @@ impl Member {
     /// Where to call it, and who must answer there.
     pub fn target(&self) -> Target {
         Target { id: Some(self.id), key: Some(self.key_id()), address: self.address.clone() }
+    }
+
+    /// The members through which it can be called; none if it needs none, or the network is open.
+    pub fn relays(&self) -> &[NodeId] {
+        self.proof.as_ref().map_or(&[], |proof| &proof.relays)
     }
 
     /// The charter of its owner, if that is a guest.

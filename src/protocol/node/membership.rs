@@ -18,14 +18,14 @@ use crate::model::member::{Member, MemberState, Suspicion, is_base_url};
 use crate::model::record::Record;
 use crate::model::time::{Instant, Now};
 use crate::node::trust::Informant;
-use crate::node::{After, Node, Purpose, refuse};
+use crate::node::{Acceptance, After, Node, Purpose, refuse};
 use crate::store::Store;
 use crate::sync::rumors::{FAN_OUT, MAX_PUSHED_ON};
 use crate::wire::{Answer, Heartbeat, Introduction, Join, MembersRequest, Probe, Probed, Request, Rumors, VERSION};
 
 /// Most probes under way on behalf of other nodes. Beyond that, this node answers at once that it does not reach the
 /// member.
-const MAX_VOUCHES: usize = 256;
+pub(super) const MAX_VOUCHES: usize = 256;
 /// How many live members are told of a graceful stop.
 const FAREWELLS: usize = 8;
 
@@ -171,6 +171,9 @@ impl<S: Store> Node<S> {
             self.persist(Persist { contacts, ..Persist::default() }, After::default(), out);
         }
         let Some(call) = call else {
+            if result == Err(CallError::Unreachable) && self.acceptance() == Acceptance::Pending {
+                out.push(Output::Event(Event::EntranceSilent(address.to_owned())));
+            }
             if let Err(CallError::Refused(why)) = result {
                 // Any node may have answered. If the address is a member's, only a call that expects the member's key
                 // shows whether the network refuses this node.
@@ -193,13 +196,14 @@ impl<S: Store> Node<S> {
         out.push(Output::Event(Event::NotTaken(address, why)));
     }
 
-    /// A member has answered, so neither the network nor the node at its address refuses this one.
-    pub(super) fn clear_refusals(&mut self, by: NodeId) {
+    /// A member has answered, so it can be called, and neither it nor the network refuses this node.
+    pub(super) fn clear_incidents(&mut self, by: NodeId) {
         self.refused = None;
-        if !self.refusals.is_empty()
+        if !(self.refusals.is_empty() && self.uncallable.is_empty())
             && let Some(member) = self.membership.member(by)
         {
             self.refusals.clear(&member.address);
+            self.uncallable.clear(&member.address);
         }
     }
 

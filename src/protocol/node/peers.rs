@@ -33,6 +33,7 @@ impl<S: Store> Node<S> {
             Err(refusal) => return Ok(Some(Err(refusal))),
         };
         self.heard(now, from, request.incarnation, out);
+        self.callbacks.on_called();
         if let Err(refusal) = self.give_place(now, from, &request.body) {
             return Ok(Some(Err(refusal)));
         }
@@ -41,6 +42,11 @@ impl<S: Store> Node<S> {
             Request::Probe(probe) => match self.on_probe(now, call, probe, out) {
                 Some(alive) => Answer::Probe(Probed { alive }),
                 None => return Ok(None),
+            },
+            Request::Callback(probe) => match self.on_callback(now, from, call, probe, out) {
+                Ok(Some(alive)) => Answer::Probe(Probed { alive }),
+                Ok(None) => return Ok(None),
+                Err(refusal) => return Ok(Some(Err(refusal))),
             },
             Request::History(said) => {
                 self.on_history_call(now, from, call, *said, out)?;
@@ -140,6 +146,7 @@ impl<S: Store> Node<S> {
             | Request::Holds(_)
             | Request::Grants(_)
             | Request::Probe(_)
+            | Request::Callback(_)
             | Request::Pin(_)
             | Request::Submit(_)
             | Request::Barrier(_)
@@ -183,12 +190,13 @@ impl<S: Store> Node<S> {
         let Some(purpose) = self.calls.remove(&call) else { return Ok(()) };
         match self.accept(now, &purpose, result, out) {
             Ok(envelope) => {
-                self.clear_refusals(envelope.sender);
+                self.clear_incidents(envelope.sender);
+                self.membership.on_call_ended(envelope.sender, true);
                 self.readiness.refusers.remove(&envelope.sender);
                 self.heard(now, envelope.sender, envelope.incarnation, out);
                 // A node that was probed on a peer's behalf is not met yet: it answered at the address that the peer
                 // gave.
-                if let Some(peer) = purpose.peer().filter(|_| !matches!(purpose, Purpose::Vouch(..))) {
+                if let Some(peer) = purpose.peer().filter(|_| !matches!(purpose, Purpose::Vouch(..) | Purpose::Callback(..))) {
                     self.meet(now, peer, out);
                 }
                 if matches!(purpose, Purpose::Exchange(_) | Purpose::Admission(_) | Purpose::Probe(_)) {
@@ -214,7 +222,7 @@ impl<S: Store> Node<S> {
         let expected = purpose.peer();
         let envelope = match (result, expected) {
             (Ok(envelope), _) => envelope,
-            (Err(CallError::AnotherNode(found)), Some(peer)) => return Err(self.on_address_taken(now, peer, found, out)),
+            (Err(CallError::AnotherNode(found)), Some(peer)) => return Err(self.on_address_taken(now, purpose, peer, found, out)),
             (Err(error), _) => {
                 if let (CallError::Malformed(what), Some(peer)) = (&error, expected) {
                     self.misbehaved(peer, Misbehaviour::Malformed, what.clone(), out);
@@ -230,7 +238,7 @@ impl<S: Store> Node<S> {
             )));
         }
         if let Some(peer) = expected.filter(|peer| *peer != envelope.sender) {
-            return Err(self.on_address_taken(now, peer, envelope.sender, out));
+            return Err(self.on_address_taken(now, purpose, peer, envelope.sender, out));
         }
         if let Err(error) = envelope.validate(Horizon::at(now.wall)) {
             self.misbehaved(envelope.sender, Misbehaviour::Malformed, error.to_string(), out);
@@ -243,7 +251,11 @@ impl<S: Store> Node<S> {
     }
 
     /// The node `found` is where `peer` should be, so `peer` is not reached.
-    fn on_address_taken(&mut self, now: Now, peer: NodeId, found: NodeId, out: &mut Outbox) -> CallError {
+    fn on_address_taken(&mut self, now: Now, purpose: &Purpose, peer: NodeId, found: NodeId, out: &mut Outbox) -> CallError {
+        // Two homes may use the same private address. For a hidden member, this only means that there is no direct route.
+        if matches!(purpose, Purpose::Callback(..)) || self.membership.member(peer).is_some_and(|member| !member.relays().is_empty()) {
+            return CallError::Unreachable;
+        }
         // In a closed network it may be the same node with a new key, which it shows when it is asked for its members.
         let may_be_it = self.member_with(found).ok().is_none_or(|found| found == peer);
         if let Some(target) = self.membership.target(peer).filter(|_| may_be_it) {
@@ -272,7 +284,8 @@ impl<S: Store> Node<S> {
             (Purpose::Ask(helper, about), Answer::Probe(probed)) => {
                 self.on_probed(now, about, Some(probed.alive && self.is_witness(helper, about)), out)
             }
-            (Purpose::Vouch(_, peer_call), Answer::Probe(_)) => self.vouch(peer_call, true, out),
+            (Purpose::Vouch(_, peer_call) | Purpose::Callback(_, peer_call), Answer::Probe(_)) => self.vouch(peer_call, true, out),
+            (Purpose::Witness(peer), Answer::Probe(probed)) => self.on_witnessed(now, peer, Ok(probed.alive), out),
             (Purpose::Members(_, full), Answer::Members(list)) => {
                 self.merge_members(now, envelope.sender, list.members, out);
                 match list.fingerprint {
@@ -312,6 +325,9 @@ impl<S: Store> Node<S> {
         // A refusal and `Busy` are signs of life. An answer that is no message at all may come from any program at that
         // address.
         let silent = matches!(error, CallError::Unreachable | CallError::Malformed(_));
+        if let Some(peer) = purpose.peer().filter(|_| silent && !matches!(purpose, Purpose::Witness(_) | Purpose::Callback(..))) {
+            self.membership.on_call_ended(peer, false);
+        }
         if let Some(peer) = purpose.peer().filter(|peer| silent && self.is_judged(&purpose, *peer)) {
             self.on_unreached(now, peer, out);
         }
@@ -333,6 +349,8 @@ impl<S: Store> Node<S> {
             Purpose::Join(address) => self.contacts.on_join_ended(&address, false, now.instant, &mut self.rng),
             Purpose::Ask(_, about) | Purpose::Probe(about) => self.on_probed(now, about, None, out),
             Purpose::Vouch(_, peer_call) => self.vouch(peer_call, false, out),
+            Purpose::Callback(peer, peer_call) => self.on_callback_failed(now, peer, peer_call, &error, out),
+            Purpose::Witness(peer) => self.on_witnessed(now, peer, Err(error), out),
             Purpose::Exchange(peer) if self.credentials.is_some() && matches!(error, CallError::Refused(_)) => {
                 // The member has forgotten this node, for example because its disk was put back.
                 if let Some(target) = self.membership.target(peer) {
@@ -369,6 +387,8 @@ impl<S: Store> Node<S> {
             // member that it was asked about, or a lossy path: where one call in ten gets no answer, each probe would
             // cause the next one. An exchange finds whether the helper lives, as for every member.
             Purpose::Vouch(..) | Purpose::Ask(..) => false,
+            // These calls use no relay.
+            Purpose::Witness(_) | Purpose::Callback(..) => false,
             // These calls spread news about a member. If their failures counted, one suspicion that is told to all
             // would cause the next ones.
             Purpose::Rumors(_) | Purpose::Members(..) => false,
@@ -407,6 +427,8 @@ impl Purpose {
             | Self::CatchUp(peer, _)
             | Self::Freeze(peer)
             | Self::Vouch(peer, _)
+            | Self::Witness(peer)
+            | Self::Callback(peer, _)
             | Self::Warning(peer)
             | Self::Placement(peer, _)
             | Self::Rumors(peer)

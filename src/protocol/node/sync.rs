@@ -98,10 +98,11 @@ impl<S: Store> Node<S> {
         let members = (ours.members != theirs.members).then(|| self.membership.fingerprint());
         let history = self.history.head().filter(|_| ours.history != theirs.history);
         let (grants, layout) = (self.ledger_fingerprint(peer), members.and(self.placement.fingerprint()));
+        let unreached = self.membership.is_silent(peer);
         if theirs.root == ours.root || is_planted(Bug::CountsCompared) && theirs.root.count == ours.root.count {
             self.served.close(self.membership.account(peer));
             self.on_reconciled(peer);
-            return Compared { members, history, grants, layout, ..Compared::default() };
+            return Compared { members, history, grants, layout, unreached, ..Compared::default() };
         }
         let (sketch, met) = (self.records.summary().sketch(), self.membership.has_met(peer));
         let number = self.rng.random();
@@ -109,12 +110,13 @@ impl<S: Store> Node<S> {
         let wanted = !theirs.occupied && !self.snapshot.is_under_way();
         let opened = wanted && self.served.open((self.membership.account(peer), met), number, sketch, now.instant);
         let cells = if opened { sketch.cells().iter().take(FIRST_CELLS).copied().collect() } else { vec![] };
-        Compared { members, history, grants, layout, root: Some(ours.root), sketch: opened.then_some(number), cells }
+        Compared { members, history, grants, layout, unreached, root: Some(ours.root), sketch: opened.then_some(number), cells }
     }
 
     /// The answer to an exchange that this node opened.
     pub(super) fn on_compared(&mut self, now: Now, peer: NodeId, theirs: Compared, out: &mut Outbox) {
         self.exchanged.insert(peer);
+        self.check_reachability(now, peer, theirs.unreached, out);
         self.compare_histories(now, peer, theirs.history, out);
         let Some(target) = self.membership.target(peer) else { return };
         let equal = theirs.members.is_none_or(|members| members == self.membership.fingerprint());

@@ -66,6 +66,13 @@ impl<S: Store> Node<S> {
         }
     }
 
+    /// The name under which the member with that key uses limited resources: its id, or one for all nodes of a guest.
+    /// `None` for a stranger, and in an open network.
+    pub fn account_of(&self, key: NodeId) -> Option<NodeId> {
+        let member = self.member_with(key).ok().filter(|_| self.credentials.is_some() && self.expelled.is_none())?;
+        Some(self.membership.account(member))
+    }
+
     /// Whether the node with that key is a member.
     pub fn admits(&self, key: NodeId) -> bool {
         self.member_with(key).is_ok()
@@ -184,7 +191,9 @@ impl<S: Store> Node<S> {
             || !self.membership.others().any(|(member, _)| self.membership.trusts(member.id) && self.membership.has_met(member.id));
         let is_believed = match from {
             // An owner that has lost all its nodes learns of them from the guest through which it enters.
-            Informant::Node(from) => self.membership.trusts(from) || self.is_entrance(from) && is_lost(),
+            Informant::Node(from) => {
+                self.membership.trusts(from) || self.is_entrance(from) && self.membership.me().has_owner_key() && is_lost()
+            }
             Informant::Introduced => true,
             Informant::Unknown => false,
         };

@@ -28,6 +28,7 @@ impl<S: Store> Node<S> {
         self.take_snapshot(now, out);
         self.reconcile(now, out)?;
         self.notice_solitude(now);
+        self.notice_reachability(now, out);
         self.repair_records(now, out)?;
         self.order_writes(now, out)?;
         self.keep_history(now, out);
@@ -48,9 +49,10 @@ impl<S: Store> Node<S> {
             return;
         }
         let call = OwnCall(self.ids.next());
+        let is_callback = matches!(purpose, Purpose::Callback(..));
         self.calls.insert(call, purpose);
         // No other node listens to one that was expelled.
-        if self.expelled.is_none() && self.membership.may_call(&target) {
+        if self.expelled.is_none() && self.membership.may_call(&target, is_callback) {
             out.push(Output::Call(call, target, self.envelope(request)));
         } else {
             self.held_back.push(call);

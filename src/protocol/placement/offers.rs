@@ -108,7 +108,10 @@ impl Placement {
     fn pass_over_absent(&mut self, cx: &mut Context<'_, impl Store>) -> bool {
         let (away, mut any) = (Duration::from_secs(self.settings().away.into()), false);
         // A restored node, or one with a new disk, has another id at the same address. The earlier one will not return.
-        let is_replaced = |id: NodeId| cx.members.member(id).is_some_and(|member| member.address == cx.members.me().address);
+        // Hidden members of different homes may have the same address, though.
+        let is_replaced = |id: NodeId| {
+            cx.members.member(id).is_some_and(|member| member.address == cx.members.me().address && member.relays().is_empty())
+        };
         for (id, _) in self.absent.iter().filter(|(id, since)| cx.now.instant.since(**since) >= away || is_replaced(**id)) {
             if let Some(offer) = self.layout.offers.get_mut(id).filter(|_| !cx.members.is_live(*id)) {
                 (offer.away, any) = (true, true);

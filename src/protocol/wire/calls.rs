@@ -8,9 +8,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Acks, BULK_CALL, BodyError, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, HandoffRequest, Holds, HoldsAnswer,
-    ItemsAnswer, ItemsRequest, Keeps, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, RecordsAnswer,
-    RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest, Taken,
+    Acks, BULK_CALL, BodyError, CALLBACK, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, HandoffRequest, Holds,
+    HoldsAnswer, ItemsAnswer, ItemsRequest, Keeps, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed,
+    RecordsAnswer, RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest,
+    Taken,
 };
 use super::{Freeze, Frozen, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission, Submitted};
 use crate::history::rpc::{HistoryAnswer, HistoryCall};
@@ -143,6 +144,9 @@ calls! {
         Layout(Layout) -> Layout, "layout", BULK_CALL, "members";
         /// Does the receiver reach that node?
         Probe(Probe) -> Probe, "probe", SMALL_CALL, "probe";
+        /// Does the receiver reach the sender at that address? The receiver finds out with the same request. Both use a
+        /// new connection, and never a relay.
+        Callback(Probe) -> Probe, "callback", CALLBACK, "probe";
         /// About the message history.
         History(Box<HistoryCall>) -> History, "history", SMALL_CALL, "messages";
         /// Asks the receiver to fetch and keep the bytes of writes that are about to be ordered.
@@ -179,7 +183,7 @@ calls! {
         Keeps(Keeps);
         /// To [`Request::Layout`].
         Layout(Layout);
-        /// To [`Request::Probe`].
+        /// To [`Request::Probe`] and [`Request::Callback`].
         Probe(Probed);
         /// To [`Request::Snapshot`].
         Snapshot(SnapshotAnswer);

@@ -52,6 +52,9 @@ pub struct Compared {
     /// Its first [`FIRST_CELLS`] cells.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "packed")]
     pub cells: Vec<Cell>,
+    /// The latest call from the answering node to the asking one has failed, so that may need a relay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unreached: bool,
 }
 
 /// Asks for more cells of a sketch that the receiver keeps for the sender.

@@ -82,6 +82,7 @@ pub(super) struct Core {
 
 impl Core {
     pub(super) fn new(node: Node<Store>, clock: Clock, store: &Store, changes: Changes, outlets: Outlets) -> Self {
+        outlets.published.routes.update(node.membership());
         Self {
             node,
             clock,
@@ -151,6 +152,7 @@ impl Core {
     /// Replaces the core with one that was built from what is on disk.
     pub(super) fn succeed(&mut self, node: Node<Store>, generation: Generation) {
         self.changes.me = node.id();
+        self.outlets.published.routes.update(node.membership());
         (self.node, self.generation, self.failed, self.key_taken) = (node, generation, false, false);
         self.handle(Input::Tick);
     }
@@ -208,16 +210,21 @@ impl Core {
         if asked > 0 {
             self.outlets.history_persists.send_modify(|history_persists| history_persists.asked += asked);
         }
-        self.publish();
+        self.publish(&outputs);
         outputs.drain(..).for_each(|output| self.perform(output));
         self.outputs = outputs;
         self.deadline = self.node.deadline();
     }
 
-    fn publish(&self) {
-        let Published { is_alone, is_accepted, needs_no_barrier, early_versions } = &*self.outlets.published;
+    fn publish(&self, outputs: &[Output]) {
+        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions } = &*self.outlets.published;
         is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
         is_accepted.store(self.node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
+        is_called.store(self.node.reachability().is_called(), Ordering::Relaxed);
+        let changes_routes = |output: &Output| matches!(output, Output::Event(Event::MemberChanged(..) | Event::RelaysChanged(_)));
+        if self.node.network().is_some() && outputs.iter().any(changes_routes) {
+            routes.update(self.node.membership());
+        }
         needs_no_barrier.store(self.node.needs_no_barrier(), Ordering::SeqCst);
         early_versions.store(self.node.counters().early_versions, Ordering::SeqCst);
     }

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
-use gossip_cdn_protocol::{Event, MemberState};
+use gossip_cdn_protocol::{Event, MemberState, Reachability};
 use tokio::time::Instant;
 
 const SPAN: Duration = Duration::from_secs(10);
@@ -60,6 +60,17 @@ fn log(event: &Event) {
         Event::Conflict(blob) => tracing::info!(%blob, "a blob was written concurrently; reads return one version, but all are kept"),
         Event::Misbehaved(sender, kind, what) => tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}"),
         Event::Refuted(incarnation) => tracing::info!(incarnation, "this node was wrongly reported as down and has corrected the report"),
+        Event::RelaysChanged(relays) if relays.is_empty() => {
+            tracing::info!("other members can connect to this node, so it needs no relay any more")
+        }
+        Event::RelaysChanged(relays) => tracing::info!(
+            relays = Vec::from_iter(relays.iter().map(ToString::to_string)).join(","),
+            "some members cannot connect to this node, probably because of NAT or a firewall; they will use relays"
+        ),
+        Event::Reachability(Reachability::Unreachable) => tracing::error!(
+            "no member can connect to this node, so it accepts no writes and takes no vote; run `gossip-cdn doctor` for advice"
+        ),
+        Event::Reachability(now) => tracing::info!(reachability = now.name(), "this node no longer counts as unreachable"),
         Event::NoHolder(hash) => tracing::debug!(%hash, "cannot fetch a payload: no node with a copy responds; will retry"),
         Event::Delivered(place) => tracing::debug!(message = %place.id, index = place.index, "message delivered"),
         Event::HistoryJoined(founding) => {
@@ -77,6 +88,11 @@ fn log(event: &Event) {
         ),
         Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; checking whether it is down"),
         Event::NotTaken(address, why) => tracing::warn!(address, "the node at this address rejects this node's requests: {why}"),
+        Event::EntranceSilent(address) => tracing::warn!(
+            address,
+            "cannot join yet: a member that the invitation names does not answer; if it is behind NAT, run `gossip-cdn introduce URL` \
+             there, with the URL of this node"
+        ),
         Event::ForeignCaller(address) => tracing::error!(
             address,
             "this node has created a new network, but a member of another closed network expects one of its nodes here; if this \

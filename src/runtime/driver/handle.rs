@@ -18,7 +18,7 @@ use gossip_cdn_protocol::model::layout::{CopyCounts, LayoutChange, LayoutError, 
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Answer, Envelope, MAX_COUNTED, Request};
-use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reply, StoreError, VersionId};
+use gossip_cdn_protocol::{BlobId, Command, ContentHash, Member, Node, NodeId, Now, Reachability, Reply, StoreError, VersionId};
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Feed;
 use gossip_cdn_store::{Generation, History, Store};
@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::changes::Changes;
 use super::core::{Message, Outlets};
 use super::exchanged::Exchanged;
+use crate::relays::Routes;
 
 /// Most commands and requests waiting for the driver.
 const MAX_WAITING: usize = 1024;
@@ -57,6 +58,10 @@ pub(super) struct Published {
     pub(super) is_alone: AtomicBool,
     /// Whether the network accepts this node.
     pub(super) is_accepted: AtomicBool,
+    /// Whether members call this node.
+    pub(super) is_called: AtomicBool,
+    /// The routes to hidden members. They are updated only when a member has changed.
+    pub(super) routes: Routes,
     /// Whether the store alone answers a linearizable read.
     pub(super) needs_no_barrier: AtomicBool,
     /// See [`Handle::early_versions`].
@@ -69,6 +74,13 @@ pub struct Inbox {
     pub(super) messages: mpsc::Receiver<Message>,
     pub(super) changes: Changes,
     pub(super) outlets: Outlets,
+}
+
+impl Inbox {
+    /// The routes to hidden members, which the driver will update.
+    pub fn routes(&self) -> Routes {
+        self.outlets.published.routes.clone()
+    }
 }
 
 /// How many changes of the message history the core asked the disk for, and how many of them are durable or have
@@ -118,6 +130,19 @@ impl Handle {
             return Ok(Acceptance::Accepted);
         }
         self.look(|node, _| node.acceptance()).await
+    }
+
+    /// Whether other members can call this node; `None`, without a message, if they do or it is alone.
+    pub async fn doubtful_reachability(&self) -> Result<Option<Reachability>, Stopped> {
+        if self.published.is_called.load(Ordering::Relaxed) || self.is_alone() {
+            return Ok(None);
+        }
+        self.look(|node, _| Some(node.reachability())).await
+    }
+
+    /// The routes to hidden members.
+    pub fn routes(&self) -> &Routes {
+        &self.published.routes
     }
 
     /// How long the oldest unfinished disk write of the core has taken so far.

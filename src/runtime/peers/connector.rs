@@ -2,19 +2,27 @@
 //!
 //! 1. Nothing is sent until mutual TLS has authenticated the expected node.
 //! 2. Pooled connections are keyed by the ids of both nodes as well as the address, so a connection is never reused for
-//!    a different node.
+//!    a different node. The key also changes with the node's relays, so no call waits on a relay that is known to be
+//!    down.
+//! 3. A connection to a hidden node takes whichever path gets through first ([`crate::relays`]).
 
 use std::io;
 use std::sync::Arc;
 
+use actix_rt::net::TcpStream;
 use actix_service::{Service, fn_service};
-use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection};
+use actix_tls::connect::{self, ConnectError, ConnectInfo, Connection, ConnectorService};
 use awc::http::Uri;
+use futures_util::future::select_ok;
 use gossip_cdn_protocol::NodeId;
+use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_server::stream::Stream;
 use gossip_cdn_server::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
+
+use crate::relays::{self, Path, Plan, RelayRequest, Routes};
 
 /// Another node than the expected one has answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -22,39 +30,108 @@ use tokio_rustls::TlsConnector;
 pub(super) struct AnotherNode(pub(super) NodeId);
 
 /// The URL of a path at a node. A client keeps connections by this URL up to the path. So it names both ends: `from`,
-/// because this node can take a new key, and `to`, if the caller knows who should answer.
-pub(super) fn url(from: NodeId, to: Option<NodeId>, address: &str, path: &str) -> String {
-    // The scheme says how clients speak. Nodes have their own TLS, whose connector stands in the place of plain HTTP.
+/// because this node can take a new key, and the key of `to`, if the caller knows who should answer.
+pub(super) fn url(routes: &Routes, from: NodeId, to: &Target, path: &str) -> String {
+    let relays = to.key.and_then(|key| routes.tag(key)).map_or(String::new(), |tag| format!(":{tag:x}"));
+    let key = to.key.map_or(String::new(), |key| key.to_string());
+    format!("http://{from}:{key}{relays}@{}{path}", authority(&to.address))
+}
+
+/// The host and the port of a base URL. Its scheme says how clients connect. Nodes have their own TLS, whose connector
+/// stands in the place of plain HTTP.
+fn authority(address: &str) -> String {
     let (scheme, authority) = address.split_once("://").unwrap_or(("http", address));
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    let port = if scheme == "https" && !has_port { ":443" } else { "" };
-    let to = to.map_or(String::new(), |to| to.to_string());
-    format!("http://{from}:{to}@{authority}{port}{path}")
+    [authority, if scheme == "https" && !has_port { ":443" } else { "" }].concat()
 }
 
 /// The node that a URL made by [`url`] expects.
 fn expected(url: &Uri) -> Option<NodeId> {
-    url.authority()?.as_str().split_once('@')?.0.split_once(':')?.1.parse().ok()
+    url.authority()?.as_str().split_once('@')?.0.split(':').nth(1)?.parse().ok()
 }
 
-/// Connects to the nodes of URLs made by [`url`]. If another node answers, the error holds [`AnotherNode`].
-pub(super) fn connector(
-    own: &OwnKey,
-) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone + use<> {
-    let (tcp, secure) = (connect::Connector::default().service(), TlsConnector::from(Arc::new(own.client())));
-    fn_service(move |to: ConnectInfo<Uri>| {
-        let (connecting, secure) = (tcp.call(to), secure.clone());
-        async move {
-            let (tcp, url) = connecting.await?.into_parts();
-            // There is no name to check: the key tells who answers.
-            let nobody = ServerName::try_from("node").map_err(io::Error::other).map_err(ConnectError::Io)?;
-            let stream = Stream::Tls(Box::new(secure.connect(nobody, tcp).await.map_err(ConnectError::Io)?.into()));
-            match (expected(&url), tls::peer(&stream)) {
-                (Some(expected), Some(found)) if expected != found => Err(ConnectError::Io(io::Error::other(AnotherNode(found)))),
-                _ => Ok(Connection::new(url, stream)),
-            }
+/// Opens connections with this node's key.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    tcp: ConnectorService,
+    to_nodes: TlsConnector,
+    to_relays: TlsConnector,
+    routes: Routes,
+}
+
+impl Dialer {
+    pub(crate) fn new(own: &OwnKey, routes: Routes) -> Self {
+        let mut to_relays = own.client();
+        to_relays.alpn_protocols = vec![relays::PROTOCOL.to_vec()];
+        let [to_nodes, to_relays] = [own.client(), to_relays].map(|config| TlsConnector::from(Arc::new(config)));
+        Self { tcp: connect::Connector::default().service(), to_nodes, to_relays, routes }
+    }
+
+    /// Connects to the nodes of URLs made by [`url`]. If another node answers in place of one without relays, the error
+    /// holds [`AnotherNode`].
+    pub(super) fn connector(self) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone {
+        fn_service(move |to: ConnectInfo<Uri>| {
+            let (dialer, url) = (self.clone(), to.request().clone());
+            Box::pin(async move {
+                let stream = match expected(&url).and_then(|key| Some((key, dialer.routes.plan(key)?))) {
+                    Some((key, plan)) => dialer.race(&url, key, plan).await,
+                    None => dialer.direct(&dialer.to_nodes, url.clone(), expected(&url)).await,
+                };
+                stream.map(|stream| Connection::new(url, stream)).map_err(ConnectError::Io)
+            })
+        })
+    }
+
+    /// Opens a connection to a relay, and sends a request.
+    pub(crate) async fn ask_relay(&self, relay: &Target, request: RelayRequest) -> io::Result<TcpStream> {
+        let url = format!("http://{}", authority(&relay.address)).parse().map_err(io::Error::other)?;
+        request.send(self.direct(&self.to_relays, url, relay.key).await?).await
+    }
+
+    async fn direct(&self, tls: &TlsConnector, url: Uri, expected: Option<NodeId>) -> io::Result<Stream> {
+        let (tcp, _) = self.tcp.call(ConnectInfo::new(url)).await.map_err(|error| io::Error::other(error.to_string()))?.into_parts();
+        // Nagle's algorithm would hold a request back until the end of the handshake is acknowledged.
+        tcp.set_nodelay(true)?;
+        secure(tls, tcp, expected).await
+    }
+
+    /// Tries all paths to a hidden node, and remembers the one that got through.
+    async fn race(&self, url: &Uri, key: NodeId, Plan { first, head_start, others }: Plan) -> io::Result<Stream> {
+        let attempt = |path| Box::pin(self.attempt(url, key, path));
+        let mut first = attempt(first);
+        let ended = timeout(head_start, &mut first).await;
+        let running = ended.is_err().then_some(first);
+        if let Ok(Ok(stream)) = ended {
+            return Ok(stream);
         }
-    })
+        let mut attempts = running.into_iter().chain(others.into_iter().map(attempt)).peekable();
+        // The last error may be `AnotherNode`, which says nothing about a hidden node.
+        let no_path = || io::Error::new(io::ErrorKind::HostUnreachable, "the node answers neither directly nor through a relay");
+        attempts.peek().ok_or_else(no_path)?;
+        select_ok(attempts).await.map(|(stream, _)| stream).map_err(|_| no_path())
+    }
+
+    async fn attempt(&self, url: &Uri, key: NodeId, path: Path) -> io::Result<Stream> {
+        let begun = Instant::now();
+        let stream = match &path {
+            Path::Direct => self.direct(&self.to_nodes, url.clone(), Some(key)).await?,
+            Path::Relay(relay) => secure(&self.to_nodes, self.ask_relay(relay, RelayRequest::Connect(key)).await?, Some(key)).await?,
+            Path::Standby => secure(&self.to_nodes, self.routes.standbys.take(key).await?, Some(key)).await?,
+        };
+        self.routes.on_connected(key, path, begun.elapsed());
+        Ok(stream)
+    }
+}
+
+/// Runs the TLS handshake, and checks who has answered.
+async fn secure(tls: &TlsConnector, tcp: TcpStream, expected: Option<NodeId>) -> io::Result<Stream> {
+    // There is no name to check: the key tells who answers.
+    let nobody = ServerName::try_from("node").map_err(io::Error::other)?;
+    let stream = Stream::Tls(Box::new(tls.connect(nobody, tcp).await?.into()));
+    match (expected, tls::peer(&stream)) {
+        (Some(expected), Some(found)) if expected != found => Err(io::Error::other(AnotherNode(found))),
+        _ => Ok(stream),
+    }
 }
 
 #[cfg(test)]
@@ -70,10 +147,10 @@ mod tests {
             ("https://[::1]", "[::1]:443"),
             ("http://[::1]:1", "[::1]:1"),
         ] {
-            let url = url(from, Some(to), address, "/x");
+            let url = url(&Routes::default(), from, &Target::new(Some(to), address.into()), "/x");
             assert_eq!(url, format!("http://{from}:{to}@{authority}/x"));
             assert_eq!(expected(&url.parse().unwrap()), Some(to));
         }
-        assert_eq!(expected(&url(from, None, "http://a:1", "/x").parse().unwrap()), None);
+        assert_eq!(expected(&url(&Routes::default(), from, &Target::new(None, "http://a:1".into()), "/x").parse().unwrap()), None);
     }
 }

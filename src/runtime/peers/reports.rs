@@ -202,7 +202,7 @@ mod tests {
             App::new().route("/status", well).route("/never/status", never)
         };
         let address = serve(answers);
-        let (reports, peers) = (Reports::default(), Peers::new(&own()));
+        let (reports, peers) = (Reports::default(), Peers::new(&own(), Default::default()));
         let (me, theirs) = (view(0, &address).member.id, |address: &str| {
             let mut view = view(1, address);
             view.member.id = id;

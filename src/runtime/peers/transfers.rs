@@ -39,7 +39,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use super::throttle::{LeakyBucket, Rate, Throttle};
-use super::{client, head, own_key, url};
+use super::{MOST, client, head, own_key, url};
+use crate::relays::Routes;
 
 /// How long a holder may send nothing.
 const IDLE: Duration = Duration::from_secs(10);
@@ -96,13 +97,14 @@ pub struct TransferWorker {
     orders: mpsc::Receiver<TransferOrder>,
     store: Store,
     cluster: String,
+    routes: Routes,
 }
 
 impl Transfers {
     /// Makes the handle and its courier, for a node of that cluster.
-    pub fn new(store: Store, cluster: String) -> (Self, TransferWorker) {
+    pub fn new(store: Store, cluster: String, routes: Routes) -> (Self, TransferWorker) {
         let (sender, receiver) = mpsc::channel(gossip_cdn_protocol::placement::transfer::MAX_RUNNING);
-        (Self { rates: BTreeMap::new(), orders: sender }, TransferWorker { orders: receiver, store, cluster })
+        (Self { rates: BTreeMap::new(), orders: sender }, TransferWorker { orders: receiver, store, cluster, routes })
     }
 
     /// Fetches payloads; resolves when each is durable here or has failed.
@@ -135,9 +137,13 @@ impl TransferWorker {
         self.store.room_to_fetch(&fetch.wants).unwrap_or(true)
     }
 
+    fn route_to(&self, holder: Target, client: Client) -> Route {
+        Route { client, routes: self.routes.clone(), head: head(&self.store, &self.cluster), holder }
+    }
+
     /// Runs until its [`Transfers`] is gone. Must run on a thread with a local task set.
     pub async fn run(mut self) {
-        let client = client(&own_key(&self.store));
+        let client = client(&own_key(&self.store), self.routes.clone(), MOST);
         let (mut said, bucket) = (None, LeakyBucket::new());
         let mut running: FuturesUnordered<LocalBoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
@@ -151,7 +157,7 @@ impl TransferWorker {
                         drop(done.send(refused(&fetch)));
                     }
                     Some((fetch, rate, done)) => {
-                        let route = Route { client: client.clone(), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
+                        let route = self.route_to(fetch.from.clone(), client.clone());
                         running.push(Box::pin(carry(route, self.store.clone(), bucket.throttle(rate), fetch, done)));
                     }
                     None => return,
@@ -170,6 +176,7 @@ fn refused(fetch: &Fetch) -> Results {
 /// The way to one holder, and the envelope of the requests to it.
 struct Route {
     client: Client,
+    routes: Routes,
     head: Envelope<()>,
     holder: Target,
 }
@@ -199,9 +206,9 @@ async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut
     }
 }
 
-async fn post(Route { client, head, holder }: &Route, path: &str, body: impl Serialize) -> Result<ClientResponse, FetchError> {
+async fn post(Route { client, routes, head, holder }: &Route, path: &str, body: impl Serialize) -> Result<ClientResponse, FetchError> {
     let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchError::Local)?;
-    let url = url(head.sender, holder.key, &holder.address, path);
+    let url = url(routes, head.sender, holder, path);
     let request = client.post(url).content_type("application/json").no_decompress().timeout(IDLE).send_body(json);
     let response = request.await.map_err(|_| FetchError::Unreachable)?;
     match response.status().as_u16() {
@@ -446,10 +453,11 @@ mod tests {
 
     #[actix_web::test]
     async fn a_holder_that_refuses_is_busy_and_one_that_is_silent_unreachable() {
-        let (server, client) = (super::super::tests::server(), client(&super::super::tests::own()));
+        let (server, client) = (super::super::tests::server(), client(&super::super::tests::own(), Routes::default(), MOST));
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope { version: 1, cluster: "test".into(), sender, incarnation: 1, body: () };
-        let route = |address| Route { client: client.clone(), head: head.clone(), holder: Target::new(None, address) };
+        let route =
+            |address| Route { routes: Routes::default(), client: client.clone(), head: head.clone(), holder: Target::new(None, address) };
         let ask = async |address: String| post(&route(address), "/gossip/payload", ()).await.err();
         for (status, fault) in [(404, FetchError::Absent), (429, FetchError::Busy), (503, FetchError::Busy), (409, FetchError::Busy)] {
             assert_eq!(ask(format!("{server}/{status}")).await, Some(fault), "{status}");

@@ -5,7 +5,7 @@
 //!    gives up, the node still continues to search for a peer that has the payload.
 //! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its size differs from
 //!    the size in the record.
-//! 3. If this node has no space for a payload, the payload is relayed from a peer without being stored
+//! 3. If this node has no space for a payload, the payload is passed on from a peer without being stored
 //!    ([`Blobs::pass_on`]).
 //! 4. The first read of a payload after startup verifies its hash. A corrupt payload counts as missing, so it is
 //!    fetched again from another node (read repair).
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreError};
-use gossip_cdn_runtime::peers::Relay;
+use gossip_cdn_runtime::peers::RemotePayload;
 use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -86,12 +86,12 @@ impl Blobs {
     }
 
     /// Opens a payload that there is no room for. It is read from `from` on, from other nodes.
-    pub async fn pass_on(&self, relay: Relay, from: u64) -> Result<Opened, Error> {
+    pub async fn pass_on(&self, remote: RemotePayload, from: u64) -> Result<Opened, Error> {
         // Read one byte first: errors cannot be reported after the answer has begun.
-        relay.read(from..relay.size.min(from + 1)).await.map_err(|_| Error::NoHolder)?;
+        remote.read(from..remote.size.min(from + 1)).await.map_err(|_| Error::NoHolder)?;
         self.counts.downloads.inc();
         self.counts.downloads_missed.inc();
-        Ok(Opened { source: Source::Elsewhere(relay), is_hit: false })
+        Ok(Opened { source: Source::Elsewhere(remote), is_hit: false })
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use gossip_cdn_runtime::peers::Relay;
+use gossip_cdn_runtime::peers::RemotePayload;
 use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_if_cached};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
@@ -62,7 +62,7 @@ pub(super) enum Source {
     /// They are arriving from another node, and can be read once they are verified.
     Arriving(Arriving),
     /// They are at other nodes, and there is no room for them here.
-    Elsewhere(Relay),
+    Elsewhere(RemotePayload),
 }
 
 impl Source {
@@ -135,10 +135,10 @@ impl Reader {
                     }
                     continue;
                 }
-                Source::Elsewhere(relay) => {
-                    let relay = relay.clone();
+                Source::Elsewhere(remote) => {
+                    let remote = remote.clone();
                     let length = self.length(self.end)? as u64;
-                    break relay.read(self.offset..self.offset + length).await?;
+                    break remote.read(self.offset..self.offset + length).await?;
                 }
                 Source::Arriving(arriving) => {
                     let verified = arriving.wait_beyond(self.offset).await;

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, VersionId};
+use gossip_cdn_protocol::{BlobId, Reachability, VersionId};
 use gossip_cdn_store::version_cost;
 
 use super::Blobs;
@@ -60,16 +60,21 @@ impl WriteOptions {
 }
 
 impl Blobs {
-    /// Refuses a write at a node that its network does not accept, because the write would reach no other node.
+    /// Refuses a write at a node that its network does not accept or cannot call, because the write would reach no
+    /// other node. Waits a moment if that is not known yet.
     pub async fn check_accepted(&self) -> Result<(), Error> {
+        let mut refusal = Error::NotAdmitted;
         for _ in 0..ADMISSION_WAIT.as_millis() / ADMISSION_POLL.as_millis() {
-            match self.driver.acceptance().await? {
-                Acceptance::Accepted => return Ok(()),
-                Acceptance::Refused => return Err(Error::Refused),
-                Acceptance::Pending => tokio::time::sleep(ADMISSION_POLL).await,
-            }
+            refusal = match (self.driver.acceptance().await?, self.driver.doubtful_reachability().await?) {
+                (Acceptance::Refused, _) => return Err(Error::Refused),
+                (Acceptance::Pending, _) => Error::NotAdmitted,
+                (Acceptance::Accepted, Some(Reachability::Unreachable)) => return Err(Error::Unreachable),
+                (Acceptance::Accepted, Some(Reachability::Checking)) => Error::Unreachable,
+                (Acceptance::Accepted, _) => return Ok(()),
+            };
+            tokio::time::sleep(ADMISSION_POLL).await;
         }
-        Err(Error::NotAdmitted)
+        Err(refusal)
     }
 
     /// Waits until the live members serve this node's record of the blob, also in lists, but for a second at most.

@@ -4,7 +4,7 @@
 //! node, and adds TLS to connections in both directions.
 
 use std::future::Future;
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
@@ -51,6 +51,18 @@ impl Voice {
                 copy_bidirectional(&mut inner, &mut outer).await
             }
         })
+    }
+
+    /// Asks the relay at `authority` for a connection to `target`. No TLS session runs on the result yet.
+    pub fn through(&self, authority: &str, target: NodeId) -> io::Result<TcpStream> {
+        let mut config = self.key.client();
+        config.alpn_protocols = vec![b"gossip-cdn-relay".to_vec()];
+        let name = ServerName::try_from("node").map_err(io::Error::other)?;
+        let session = rustls::ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+        let mut to_relay = rustls::StreamOwned::new(session, TcpStream::connect(authority)?);
+        to_relay.write_all(&[&[1], &target.0.as_bytes()[..]].concat())?;
+        to_relay.read_exact(&mut [0])?;
+        Ok(to_relay.sock)
     }
 
     /// A base URL where other nodes find this one. What they say is passed on to the server at `authority`, which speaks

@@ -190,14 +190,14 @@ fn nothing_of_one_owner_holds_at_the_node_of_another() {
 }
 
 /// The credentials of a node that the test plays, with an invitation of these flags.
-fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
+pub(super) fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
     let invitation = run(node, &[&["invite"], flags].concat()).trim().rsplit(' ').next().unwrap().parse().unwrap();
     let key = [seed; 32].into();
     Credentials { node: Enrolment::Invited(invitation).node_credentials(&key), key }
 }
 
 /// Shows the claim of a played node. Returns the base URL by which it calls.
-fn enter(node: &Node, credentials: &Credentials) -> String {
+pub(super) fn enter(node: &Node, credentials: &Credentials) -> String {
     let (key, address) = (credentials.node.first, "http://127.0.0.1:9".to_owned());
     let claim = Member { id: NodeId::from_public_key(&key.0), address, incarnation: 1, state: MemberState::Alive, key, proof: None };
     let base = Voice::new(credentials.key.to_bytes()).to(node);

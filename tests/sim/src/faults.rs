@@ -24,6 +24,8 @@ pub enum FaultKind {
     Reorder,
     /// A message was stopped by a cut of one direction.
     OneWayCut,
+    /// A host refused a connection, as behind NAT or a one-way firewall.
+    Firewall,
     /// A message was stopped by a partition.
     Partition,
     /// A process was killed, and all or some of what waited for the disk reached it.
@@ -96,7 +98,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// Those that any seed may have.
-    const COMMON: [Self; 29] = [
+    const COMMON: [Self; 30] = [
         Self::LostRequest,
         Self::LostAnswer,
         Self::Duplicate,
@@ -126,6 +128,7 @@ impl FaultKind {
         Self::CopiedDisk,
         Self::RottenByte,
         Self::Liar,
+        Self::Firewall,
     ];
 
     /// Its name in reports.
@@ -136,6 +139,7 @@ impl FaultKind {
             Self::Duplicate => "duplicate",
             Self::Reorder => "reorder",
             Self::OneWayCut => "one-way-cut",
+            Self::Firewall => "firewall",
             Self::Partition => "partition",
             Self::CrashKeeping => "crash-keeping",
             Self::CrashLosing => "crash-losing",

@@ -303,6 +303,7 @@ fn kind_of(kind: Kind) -> Option<bool> {
         | Kind::Show
         | Kind::Grants
         | Kind::Probe
+        | Kind::Callback
         | Kind::Pin
         | Kind::Submit
         | Kind::Barrier

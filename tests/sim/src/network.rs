@@ -133,6 +133,11 @@ impl Network {
         self.next_cut
     }
 
+    /// Whether either direction between two hosts is cut.
+    pub(crate) fn is_cut(&self, one: usize, other: usize) -> bool {
+        self.cuts.values().any(|cut| cut.covers(one, other) || cut.covers(other, one))
+    }
+
     pub(crate) fn mend(&mut self, cut: u64) {
         self.cuts.remove(&cut);
     }

@@ -91,6 +91,7 @@ impl Transcript {
             Request::Handoff(asked) => format!("leaving [{}]", hashes(asked.copies.keys())),
             Request::Layout(layout) => format!("layout of {}", layout.offers.len()),
             Request::Probe(probe) => format!("probe {}", self.node(probe.id)),
+            Request::Callback(probe) => format!("callback {}", self.node(probe.id)),
             Request::Snapshot(asked) => {
                 let after = asked.after.map_or_else(String::new, |after| format!(" after {}", blob(after)));
                 format!("snapshot {:02x} to {:02x}{after}", asked.first, asked.last)
@@ -152,6 +153,11 @@ impl Transcript {
             Event::Silent(id) => format!("no heartbeat of {}", self.node(*id)),
             Event::NotTaken(address, why) => format!("{address} refuses it: {why}"),
             Event::ForeignCaller(address) => format!("{address} calls from another network"),
+            Event::EntranceSilent(address) => format!("{address} does not answer"),
+            Event::RelaysChanged(relays) => {
+                format!("its relays are [{}]", Vec::from_iter(relays.iter().map(|id| self.node(*id))).join(" "))
+            }
+            Event::Reachability(reachability) => format!("its reachability is {}", reachability.name()),
             Event::Expelled => "it was expelled".to_owned(),
             Event::AddressTaken(old, new) => format!("{} answers for {}", self.node(*new), self.node(*old)),
         }

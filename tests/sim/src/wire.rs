@@ -35,7 +35,7 @@ pub(crate) fn request_survives(request: &Envelope<Request>) -> bool {
         Request::Handoff(body) => survives(request, body),
         Request::Layout(body) => survives(request, body),
         Request::Holds(body) => survives(request, body),
-        Request::Probe(body) => survives(request, body),
+        Request::Probe(body) | Request::Callback(body) => survives(request, body),
         Request::Snapshot(body) => survives(request, body),
         Request::History(body) => survives(request, body),
         Request::Pin(body) => survives(request, body),
@@ -123,6 +123,7 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
         | Request::Holds(_)
         | Request::Grants(_)
         | Request::Probe(_)
+        | Request::Callback(_)
         | Request::Pin(_)
         | Request::Submit(_)
         | Request::Barrier(_)

@@ -10,6 +10,7 @@
 mod buckets;
 mod disasters;
 mod events;
+mod firewalls;
 mod folders;
 mod forging;
 mod holding;
@@ -127,6 +128,7 @@ pub struct World {
     hosts: Vec<Host>,
     addresses: BTreeMap<String, usize>,
     network: Network,
+    firewalls: firewalls::Firewalls,
     held: holding::Held,
     /// Addresses that no host has any more.
     vacant: Vec<String>,
@@ -199,6 +201,7 @@ impl World {
         let plan = plan(&mut rng);
         Self {
             network: Network::new(plan.weather),
+            firewalls: firewalls::Firewalls::default(),
             held: holding::Held::default(),
             transcript: Transcript::new(settings.trace),
             settings,

@@ -13,6 +13,7 @@ mod hostile;
 mod meter;
 mod owners;
 mod placement;
+mod relays;
 mod scenarios;
 mod second_copy;
 mod strong;

@@ -88,7 +88,7 @@ impl Replica {
             }
             Ask::Promote(slot) => {
                 if slot + MOST_LAG >= self.ordered.decided() && self.causal.epoch().voters.contains(&self.me) {
-                    self.reconfiguration.on_candidate(from, world.now.instant);
+                    self.reconfiguration.on_candidate(from, world.network.is_hidden(from), world.now.instant);
                     self.seek_at = world.now.instant;
                 }
                 Some(HistoryAnswer::Taken(self.ordered.coordinator().filter(|node| *node != self.me)))

@@ -5,12 +5,46 @@ use rand::RngExt;
 
 use super::{Effect, HistoryPurpose, Network, Replica, Then, World};
 use crate::history::epoch::Epoch;
-use crate::history::reconfiguration::{ASKING, LOOKING, SEEKING};
+use crate::history::reconfiguration::{ASKING, LOOKING, MIN_VOTERS, SEEKING};
 use crate::history::rpc::{Ask, Holdings};
 use crate::model::ids::NodeId;
+use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
+/// Whether a node that wants a vote could use it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fitness {
+    Fit,
+    /// No member has called it yet. It keeps its vote, but does not ask for one.
+    Unproven,
+    /// No member can call it, so it gives up its vote.
+    Unreachable,
+    /// It has begun to give up its vote, because it is about to stop.
+    Stopping,
+}
+
 impl Replica {
+    /// Tells the replica whether other members are known to call this node, or known to be unable to.
+    pub fn on_reachability(&mut self, is_called: bool, is_unreachable: bool, now: Instant) {
+        let fitness = match (is_called, is_unreachable) {
+            _ if self.fitness == Fitness::Stopping => return,
+            (true, _) => Fitness::Fit,
+            (false, false) => Fitness::Unproven,
+            (false, true) => Fitness::Unreachable,
+        };
+        if std::mem::replace(&mut self.fitness, fitness) != fitness {
+            self.seek_at = self.seek_at.min(now);
+        }
+    }
+
+    /// Whether this voter should give up its vote. Hidden voters do so one at a time, while enough others are alive.
+    fn resigns(&self, epoch: &Epoch, network: &dyn Network) -> bool {
+        let live_others = || epoch.voters.iter().copied().filter(|voter| *voter != self.me).filter(|voter| network.is_live(*voter));
+        let is_first_hidden = || network.is_hidden(self.me) && live_others().all(|voter| voter > self.me || !network.is_hidden(voter));
+        // A founder takes its first voters without asking them.
+        !self.wants_vote || self.fitness == Fitness::Unreachable || is_first_hidden() && live_others().count() >= MIN_VOTERS
+    }
+
     /// What this node's disk has, or will have when the writes under way are done.
     pub(super) fn holdings(&self) -> Holdings {
         let (epoch, slot) = (self.causal.epoch().number, self.ordered.decided());
@@ -30,7 +64,7 @@ impl Replica {
         let epoch = self.causal.epoch();
         let is_even = epoch.voters.len().is_multiple_of(2);
         if epoch.voters.contains(&self.me) && is_even && self.sees_majority_of(epoch, world.network) && !self.is_silent() {
-            (self.retires, self.seek_at) = (Some(epoch.number), world.now.instant);
+            (self.retires, self.fitness, self.seek_at) = (Some(epoch.number), Fitness::Stopping, world.now.instant);
         }
     }
 
@@ -46,7 +80,8 @@ impl Replica {
     pub(super) fn seeks(&self) -> bool {
         let epoch = self.causal.epoch();
         self.wants_vote
-            && self.retires.is_none()
+            && self.fitness == Fitness::Fit
+            && !self.is_retiring()
             && self.is_synchronised()
             && self.is_complete()
             && !epoch.voters.contains(&self.me)
@@ -57,7 +92,7 @@ impl Replica {
     pub(super) fn reconfigure(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         let (now, epoch) = (world.now.instant, self.causal.epoch().clone());
         if self.seeks() && self.seek_at <= now {
-            let is_free = epoch.voters.len() < self.reconfiguration.count();
+            let is_free = self.reconfiguration.has_vacancy(&epoch, world.network.is_hidden(self.me));
             // If there is no vacancy, one opens in a minute at the earliest.
             self.seek_at = now + if is_free { SEEKING } else { LOOKING };
             // If there is no vacancy and all voters are alive, asking is pointless. In a large network very many
@@ -69,8 +104,7 @@ impl Replica {
                 self.ask(voter, Ask::Promote(self.ordered.decided()), HistoryPurpose::Promote, out);
             }
         }
-        if !self.wants_vote && epoch.voters.contains(&self.me) && epoch.voters.len() > 1 {
-            // A founder takes its first voters without asking them.
+        if epoch.voters.contains(&self.me) && epoch.voters.len() > 1 && self.resigns(&epoch, world.network) {
             self.retires = Some(epoch.number);
         }
         let retires = self.is_retiring();

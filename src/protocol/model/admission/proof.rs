@@ -1,9 +1,9 @@
 //! Signs and verifies what a node publishes in a closed network: its membership entries (claims) and the blob versions
 //! that it writes.
 //!
-//! 1. A node signs its address and incarnation number together with its admission (its certificate chain), so no other
-//!    node can forge any of them. The state in a claim (alive, suspect, dead) is the opinion of other nodes and is not
-//!    signed.
+//! 1. A node signs its address, its relays and its incarnation number together with its admission (its certificate
+//!    chain), so no other node can forge any of them. The state in a claim (alive, suspect, dead) is the opinion of
+//!    other nodes and is not signed.
 //! 2. When a node rotates its key, the old key signs the new key. The node id is derived from the first key, and does
 //!    not change.
 //! 3. A node signs each of its versions together with the blob's GUID, so a version cannot be replayed for another
@@ -37,6 +37,9 @@ pub struct Proof {
     /// The keys that have replaced its first one, in their order; at most [`MAX_SUCCESSORS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub successors: Vec<Successor>,
+    /// The members that relay calls to it; at most [`MAX_RELAYS`](crate::model::member::MAX_RELAYS).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relays: Vec<NodeId>,
     /// Its present key's signature of the claim.
     pub signature: Signature,
     /// Shows that it is out.
@@ -103,11 +106,16 @@ impl Proof {
 }
 
 impl Credentials {
-    /// Signs this node's claim about itself.
+    /// Signs this node's claim about itself, without relays.
     pub fn sign_claim(&self, claim: Member) -> Member {
+        self.sign_claim_with(claim, Vec::new())
+    }
+
+    /// Signs this node's claim about itself, with these relays.
+    pub fn sign_claim_with(&self, claim: Member, relays: Vec<NodeId>) -> Member {
         let (admission, successors) = (self.node.admission.clone(), self.node.successors.clone());
-        let signature = self.key.sign(&claimed(self.node.network, &claim, &admission));
-        Member { proof: Some(Box::new(Proof { admission, successors, signature, expulsion: None })), ..claim }
+        let signature = self.key.sign(&claimed(self.node.network, &claim, &admission, &relays));
+        Member { proof: Some(Box::new(Proof { admission, successors, relays, signature, expulsion: None })), ..claim }
     }
 
     /// Signs a version that this node writes.
@@ -133,7 +141,7 @@ impl Member {
     /// Whether all signatures of this claim hold, and it fits the claim `held` about the same node: a node keeps its
     /// owner, and never goes back to an earlier key. Signatures that `held` has too are not checked again.
     pub fn is_proven(&self, network: PublicKey, held: Option<&Self>) -> bool {
-        let Some(Proof { admission, successors, signature, expulsion }) = self.proof.as_deref() else { return false };
+        let Some(Proof { admission, successors, relays, signature, expulsion }) = self.proof.as_deref() else { return false };
         let known = held.and_then(|held| held.proof.as_deref());
         // A node cannot escape its expulsion by taking a new key.
         let fits = |known: &Proof| {
@@ -144,10 +152,11 @@ impl Member {
         }
         let same_keys = known.is_some_and(|known| known.admission == *admission && known.successors == *successors);
         let same_generation = held.is_some_and(|held| held.incarnation == self.incarnation && held.address == self.address);
-        let same_claim = same_keys && same_generation && known.is_some_and(|known| known.signature == *signature);
+        let same_claim =
+            same_keys && same_generation && known.is_some_and(|known| known.signature == *signature && known.relays == *relays);
         let keys_hold = || admission.admits(network, self.key) && self.keys().zip(successors).all(|(old, new)| new.follows(old, network));
         (same_keys || keys_hold())
-            && (same_claim || self.present_key().has_signed(&claimed(network, self, admission), *signature))
+            && (same_claim || self.present_key().has_signed(&claimed(network, self, admission, relays), *signature))
             && expulsion.is_none_or(|expulsion| expulsion.holds(network, self))
     }
 
@@ -160,10 +169,12 @@ impl Member {
     }
 }
 
-fn claimed(network: PublicKey, claim: &Member, admission: &Admission) -> Vec<u8> {
+fn claimed(network: PublicKey, claim: &Member, admission: &Admission, relays: &[NodeId]) -> Vec<u8> {
     let (owner, incarnation) = (admission.owner().0.to_be_bytes(), claim.incarnation.to_be_bytes());
     let owner_key = admission.charter.as_ref().map_or(network, |charter| charter.key);
-    [CLAIMED, &network.0, &claim.key.0, &owner, &owner_key.0, &admission.terms.key.0, &incarnation, claim.address.as_bytes()].concat()
+    // No address contains a line feed.
+    let route: String = std::iter::once(claim.address.clone()).chain(relays.iter().map(|relay| format!("\n{relay}"))).collect();
+    [CLAIMED, &network.0, &claim.key.0, &owner, &owner_key.0, &admission.terms.key.0, &incarnation, route.as_bytes()].concat()
 }
 
 fn expelled(network: PublicKey, member: &Member, scope: Scope) -> Vec<u8> {

@@ -70,6 +70,19 @@ fn every_kind_of_invitation_is_read_back_from_its_text_and_admits_the_node_that_
 }
 
 #[test]
+fn nobody_else_can_change_the_relays_of_a_member() {
+    let credentials = joined(9, &invitation(1));
+    let [one, other] = [1, 2].map(|key| NodeId::from_public_key(&[key; 32]));
+    let signed = credentials.sign_claim_with(claim(&credentials), vec![one]);
+    assert!(signed.is_proven(network(), None));
+    for relays in [vec![], vec![other], vec![one, other]] {
+        let mut forged = signed.clone();
+        forged.proof.as_mut().unwrap().relays = relays;
+        assert!(!forged.is_proven(network(), None) && !forged.is_proven(network(), Some(&signed)));
+    }
+}
+
+#[test]
 fn a_text_that_was_cut_or_changed_anywhere_is_no_invitation() {
     let text = invitation(1).to_string();
     for at in 0..text.len() {

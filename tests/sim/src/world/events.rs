@@ -64,6 +64,7 @@ pub(super) enum Event {
     Recover,
     Trouble,
     Mend(u64),
+    Expose(usize),
     Relief(usize),
     Doom(Generation),
     BootstrapUp,
@@ -107,6 +108,7 @@ impl Event {
             | Self::Recover
             | Self::Trouble
             | Self::Mend(_)
+            | Self::Expose(_)
             | Self::Relief(_)
             | Self::Doom(_)
             | Self::BootstrapUp
@@ -260,6 +262,7 @@ impl World {
             Event::Expel => self.expel_hostile_guest(),
             Event::Trouble => self.trouble(),
             Event::Mend(cut) => self.mend(cut),
+            Event::Expose(host) => self.expose(host),
             Event::Relief(host) => {
                 self.network.slow_down(host, None);
                 let host = &mut self.hosts[host];

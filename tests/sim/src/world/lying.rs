@@ -56,6 +56,7 @@ impl World {
             | Request::Show(_)
             | Request::Grants(_)
             | Request::Probe(_)
+            | Request::Callback(_)
             | Request::Pin(_)
             | Request::Submit(_)
             | Request::Barrier(_)

@@ -165,7 +165,7 @@ impl World {
     pub(super) fn any_gap(&self) -> Option<String> {
         let has_messages = !self.settings.placement && !self.careless && !self.stays_apart() && !self.has_recovered();
         let log_gap = || self.log_gap().filter(|_| self.settings.strong);
-        self.gap().or_else(|| self.history_gap().filter(|_| has_messages)).or_else(log_gap)
+        self.gap().or_else(|| self.history_gap().filter(|_| has_messages)).or_else(log_gap).or_else(|| self.relay_gap())
     }
 
     /// The histories that running nodes belong to, and one of them that none of these nodes has left.

@@ -116,6 +116,9 @@ impl World {
             | Noted::AddressTaken(..)
             | Noted::NotTaken(..)
             | Noted::ForeignCaller(_)
+            | Noted::EntranceSilent(_)
+            | Noted::RelaysChanged(_)
+            | Noted::Reachability(_)
             | Noted::Expelled
             | Noted::Silent(_) => {}
         }
@@ -336,6 +339,7 @@ impl World {
 
     fn check_sent(&mut self, number: usize, incarnation: u64, said: &Said<'_>) {
         self.checker.on_sent(number, said.entries());
+        self.check_relays(number, said.members());
         let host = &mut self.hosts[number];
         let (durable, id) = (host.disk.incarnation(), host.id);
         host.told = host.told.max(incarnation);
@@ -400,6 +404,10 @@ impl World {
         }
         let generation = self.hosts[number].this_generation();
         self.hosts[number].calls.insert(call, Some(kind));
+        if to.is_some_and(|to| !self.connects(number, to, target, kind != Kind::Callback)) {
+            self.at(self.now + CONNECT_TIMEOUT, Event::Answered(generation, call, Err(CallError::Unreachable), 0));
+            return;
+        }
         // TLS ends a call to a member that has another key by now, before anything is sent.
         let there = to.map(|to| &self.hosts[to]).filter(|host| host.core.is_some() && Some(host.id) == target.id);
         if let Some(found) = there.map(|host| host.key_id).filter(|found| Some(*found) != target.key) {

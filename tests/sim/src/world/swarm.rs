@@ -33,8 +33,9 @@ const EARLY: u32 = 16;
 const FEWEST_WRITES: u64 = 100;
 
 /// Faults that begin at some moment. The others are weather.
-const TROUBLES: [FaultKind; 25] = [
+const TROUBLES: [FaultKind; 26] = [
     FaultKind::OneWayCut,
+    FaultKind::Firewall,
     FaultKind::Partition,
     FaultKind::CrashKeeping,
     FaultKind::CrashLosing,
@@ -219,6 +220,7 @@ impl World {
                 let cut = if self.rng.random_bool(0.5) { Cut::OneWay(one, others) } else { Cut::OneWay(others, one) };
                 self.cut_for_a_while(cut, 15);
             }
+            FaultKind::Firewall => self.hide_by_dice(host),
             FaultKind::Partition => {
                 let side: BTreeSet<usize> = (0..self.hosts.len()).filter(|_| self.rng.random_bool(0.5)).collect();
                 self.cut_for_a_while(Cut::Split(side), 25);
@@ -325,7 +327,7 @@ impl World {
     }
 
     /// When a fault ends that lasts for so many microseconds in a long seed.
-    fn after_a_while(&mut self, range: Range<u64>) -> u64 {
+    pub(super) fn after_a_while(&mut self, range: Range<u64>) -> u64 {
         self.now + self.rng.random_range(range) / self.plan.haste
     }
 
@@ -416,6 +418,9 @@ impl World {
         self.queue.retain(|_, event| !is_trouble(event));
         for host in 0..self.hosts.len() {
             self.happen(Event::Relief(host));
+            if self.invitation.is_none() {
+                self.expose(host);
+            }
             self.scrub(host);
             self.resume(host);
             self.start_process(host);

@@ -52,7 +52,7 @@ impl World {
             self.check_in_flight(number, &fetch, lane);
         }
         self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: generation, transfer: fetch.transfer, results: silence });
-        let Some(to) = to else { return };
+        let Some(to) = to.filter(|to| self.connects(number, *to, &fetch.from, true)) else { return };
         if let Some(at) =
             self.network.carry(Parcel { from: number, to, half: Half::Request, bytes: 0 }, self.now, &mut self.rng, &mut self.tally)
         {

@@ -25,7 +25,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A payload that other nodes hold.
 #[derive(Clone)]
-pub struct Relay {
+pub struct RemotePayload {
     /// Calls the holders.
     pub peers: Peers,
     /// The head of this node's messages.
@@ -40,7 +40,7 @@ pub struct Relay {
     pub size: u64,
 }
 
-impl Relay {
+impl RemotePayload {
     /// Reads a range of at most a mebibyte from the first holder that sends it.
     pub async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
         let groups = groups(&range, self.size);
@@ -68,10 +68,10 @@ impl Relay {
 
     async fn ask(&self, holder: &Member, range: &Range<u64>, is_patient: bool) -> Result<Bytes, CallError> {
         let request = self.head.saying(PayloadRequest { hash: self.hash, offset: range.start, end: range.end });
-        let url = url(self.head.sender, Some(holder.key_id()), &holder.address, "/gossip/payload");
+        let url = url(&self.peers.routes, self.head.sender, &holder.target(), "/gossip/payload");
         let body = json(&request.unnamed())?;
         for _ in 0..BUSY_TRIES {
-            match post(&self.peers.nodes, &url, body.clone(), TIMEOUT).await {
+            match post(self.peers.nodes.post(&url), body.clone(), TIMEOUT).await {
                 Err(CallError::Busy) if is_patient => tokio::time::sleep(BUSY_PAUSE).await,
                 answer => return answer,
             }

@@ -1,0 +1,107 @@
+//! The check of connections between members: whether the others can call the node, and whether it can call them.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::Finding;
+use crate::owners::is_current;
+use crate::screen::{entries, text_of};
+
+const CHECK: &str = "connections";
+
+/// The findings for a node that is inside its network. A node that is alone has none.
+pub(super) fn check(status: &Value, known: &Value) -> Vec<Finding> {
+    [own(status, known), uncallable(status), single_relay(known)].into_iter().flatten().collect()
+}
+
+fn texts<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a str> {
+    entries(value, field).filter_map(Value::as_str)
+}
+
+/// The addresses of the members with these ids.
+fn addresses<'a>(known: &Value, ids: impl Iterator<Item = &'a str>) -> String {
+    let address = |id| entries(known, "members").find(|member| member["id"] == id).map(|member| text_of(member, "address"));
+    Vec::from_iter(ids.filter_map(address)).join(", ")
+}
+
+/// How the others connect to this node.
+fn own(status: &Value, known: &Value) -> Option<Finding> {
+    let (address, blocked) = (text_of(status, "address"), addresses(known, texts(status, "blocked_callers")));
+    let open_up =
+        "open this node's port in the firewall or forward it on the router, and set --advertise to the address that others must use";
+    let otherwise = if status["closed"] == true {
+        "otherwise check that a proxy or firewall in front of those members passes TLS on unchanged, so that they can be relays"
+    } else {
+        "otherwise use a closed network, whose members relay for each other: see docs/nat.md"
+    };
+    let remedy = format!("{open_up}; {otherwise}");
+    Some(match status["reachability"].as_str()? {
+        "unreachable" => {
+            let detail = format!(
+                "{blocked} cannot connect to this node at {address}, and no relay helps, so it accepts no writes and takes no vote"
+            );
+            Finding::fault(CHECK, detail, remedy)
+        }
+        "checking" => Finding::unknown(CHECK, "the node is still finding out whether other members can connect to it"),
+        "relayed" => {
+            let me = entries(known, "members").find(|member| member["self"] == true)?;
+            Finding::fine(
+                CHECK,
+                format!(
+                    "this node is behind NAT or a firewall; members connect through a relay: {}",
+                    addresses(known, texts(me, "relays"))
+                ),
+            )
+        }
+        "direct" if blocked.is_empty() => Finding::fine(CHECK, format!("other members can connect to this node at {address}")),
+        "direct" => {
+            Finding::fault(CHECK, format!("{blocked} cannot connect to this node at {address}, although other members can"), remedy)
+        }
+        _ => return None,
+    })
+}
+
+/// Members that call this node, but that it cannot call.
+fn uncallable(status: &Value) -> Option<Finding> {
+    let addresses = Some(Vec::from_iter(texts(status, "uncallable")).join(", ")).filter(|addresses| !addresses.is_empty())?;
+    let detail = format!(
+        "this node cannot connect to {addresses}, although it gets calls from there; NAT, a firewall or a wrong --advertise is in the way"
+    );
+    Some(Finding::fault(CHECK, detail, "run `gossip-cdn doctor` on that machine"))
+}
+
+/// Whether all hidden members depend on one node.
+fn single_relay(known: &Value) -> Option<Finding> {
+    let current = || entries(known, "members").filter(|member| is_current(member));
+    let relays: BTreeSet<&str> = current().flat_map(|member| texts(member, "relays")).collect();
+    let reachable = current().filter(|member| member["relays"].is_null()).count();
+    (relays.len() == 1 && reachable == 1).then(|| {
+        let only = addresses(known, relays.into_iter());
+        let detail = format!("only {only} accepts connections from all members, so strong writes and new copies depend on it");
+        Finding::warning(CHECK, detail, "add a second node that accepts connections, or forward the port of one that is behind NAT")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::Verdict;
+    use super::*;
+
+    #[test]
+    fn a_hidden_node_is_fine_unless_no_relay_helps_and_one_relay_is_a_risk() {
+        let member = |id: &str, relays: Value| json!({"id": id, "address": format!("http://{id}"), "self": id == "home", "relays": relays});
+        let verdicts = |reachability: &str, members: &[Value]| {
+            let status = json!({"reachability": reachability, "blocked_callers": ["a"], "address": "http://home"});
+            let findings = check(&status, &json!({"members": members}));
+            assert!(findings.iter().all(|finding| finding.detail.contains("http://a")), "{findings:?}");
+            Vec::from_iter(findings.into_iter().map(|finding| finding.verdict))
+        };
+        let members = [member("home", json!(["a"])), member("a", Value::Null), member("b", Value::Null)];
+        assert_eq!(verdicts("relayed", &members), [Verdict::Fine]);
+        assert_eq!(verdicts("relayed", &members[..2]), [Verdict::Fine, Verdict::Warning]);
+        assert_eq!([verdicts("unreachable", &members), verdicts("direct", &members)], [[Verdict::Fault]; 2]);
+    }
+}
