@@ -31,8 +31,8 @@ class Answer(NamedTuple):
 
 
 class Client:
-    def __init__(self, authority, timeout):
-        self.authority = authority
+    def __init__(self, authority, timeout, key=(KEY, SECRET)):
+        self.authority, self._key = authority, key
         self._connection = http.client.HTTPConnection(authority, timeout=timeout)
 
     def send(self, method, target, body=None, headers=()):
@@ -57,9 +57,9 @@ class Client:
         names, scope = ";".join(sorted(headers)), f"{date[:8]}/us-east-1/s3/aws4_request"
         lines = "".join(f"{name}:{value}\n" for name, value in sorted(headers.items()))
         digest = hashlib.sha256(f"{method}\n{path}\n{query}\n{lines}\n{names}\nUNSIGNED-PAYLOAD".encode()).hexdigest()
-        secret = f"AWS4{SECRET}".encode()
+        secret = f"AWS4{self._key[1]}".encode()
         for step in scope.split("/"):
             secret = hmac.digest(secret, step.encode(), "sha256")
         signature = hmac.digest(secret, f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{digest}".encode(), "sha256").hex()
-        headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={KEY}/{scope}, SignedHeaders={names}, Signature={signature}"
+        headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={self._key[0]}/{scope}, SignedHeaders={names}, Signature={signature}"
         return self.send(method, f"{path}?{query}" if query else path, body, headers)

@@ -22,20 +22,20 @@ MTU, MAX_QUEUED = 65000, 10_000
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 
 
-def _ip(*commands, options=()):
+def ip(*commands, options=()):
     subprocess.run(["ip", *options, "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
 class Host:
     def __init__(self, number):
         self.name, self.address, router = f"host{number}", f"10.0.{number}.2", f"10.0.{number}.1"
-        _ip(
+        ip(
             f"netns add {self.name}",
             f"link add {self.name} mtu {MTU} up type veth peer name eth0 mtu {MTU} netns {self.name}",
             f"address add {router}/24 dev {self.name}",
         )
         inside = "link set lo up", "link set eth0 up", f"address add {self.address}/24 dev eth0"
-        _ip(*inside, f"route add default via {router}", options=["-netns", self.name])
+        ip(*inside, f"route add default via {router}", options=["-netns", self.name])
 
     def command(self, *words):
         """A command line that runs on this host."""
@@ -51,7 +51,7 @@ class Network:
         fcntl.ioctl(self._device, TUNSETIFF, struct.pack("16sH22x", b"impaired", IFF_TUN | IFF_NO_PI))
         for name, value in ("ip_forward", "1"), ("conf/all/rp_filter", "0"), ("conf/impaired/rp_filter", "0"):
             Path("/proc/sys/net/ipv4", name).write_text(value)
-        _ip("link set lo up", f"link set impaired mtu {MTU} up", "route add default dev impaired table 1")
+        ip("link set lo up", f"link set impaired mtu {MTU} up", "route add default dev impaired table 1")
         for work in self._receive, self._deliver:
             threading.Thread(target=work, daemon=True).start()
 
@@ -67,10 +67,10 @@ class Network:
         links = {link: source for link, source in links.items() if link not in self._delays}
         rules = [f"iif {source.name} to {link[1]} lookup 1" for link, source in links.items()]
         self._delays.update(dict.fromkeys(links, delay))
-        _ip(*(f"rule add {rule}" for rule in rules))
+        ip(*(f"rule add {rule}" for rule in rules))
 
         def heal():
-            _ip(*(f"rule delete {rule}" for rule in rules))
+            ip(*(f"rule delete {rule}" for rule in rules))
             for link in links:
                 del self._delays[link]
 
