@@ -182,9 +182,10 @@ fn an_only_voter_that_leaves_keeps_the_bytes_of_the_write_that_it_has_just_decid
     assert_eq!((world.holds_winner(0, STRONG[0].keys[0]), world.failure()), (true, None));
 }
 
-#[test]
-fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
-    let mut world = World::calm(1, false);
+/// A node with a bucket and a message, and its restored copy, which is cut off and has written in a history of its own.
+/// Returns the host of the copy, and the cut.
+fn node_and_restored_copy(seed: u64) -> (World, usize, u64) {
+    let mut world = World::calm(seed, false);
     world.founds(0);
     newcomer(&mut world);
     write(&mut world, 0, STRONG[0].make());
@@ -194,6 +195,12 @@ fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
     let cut = world.split([copy]);
     world.start(copy);
     put(&mut world, copy, 0, 1);
+    (world, copy, cut)
+}
+
+#[test]
+fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
+    let (mut world, copy, cut) = node_and_restored_copy(1);
     world.mend(cut);
     world.run_for(40 * SECOND);
     let call = world.ask(0, Command::AdoptHistory(world.founding(copy).unwrap().id)).unwrap();
@@ -205,16 +212,7 @@ fn a_node_that_meets_its_restored_copy_can_adopt_the_history_of_the_copy() {
 #[test]
 fn a_history_that_should_yield_and_cannot_stops_and_can_be_adopted() {
     for seed in 1..=6 {
-        let mut world = World::calm(seed, false);
-        world.founds(0);
-        newcomer(&mut world);
-        write(&mut world, 0, STRONG[0].make());
-        world.say(0, Channel::Ordered, None);
-        world.run_for(SECOND);
-        let copy = world.copy_disk(0, Again::Restored);
-        let cut = world.split([copy]);
-        world.start(copy);
-        put(&mut world, copy, 0, 1);
+        let (mut world, copy, cut) = node_and_restored_copy(seed);
         recover(&mut world, copy);
         world.mend(cut);
         world.run_for(40 * SECOND);
