@@ -9,7 +9,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use gossip_cdn_cli::{ClientCommand, USAGE};
 use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig, ROOT_KEY_HELP};
-use gossip_cdn_daemon::{self as daemon, RunError};
+use gossip_cdn_daemon::{self as daemon, RestoreArgs, RestoreError, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
 
@@ -42,6 +42,14 @@ enum Command {
     /// Run a bootstrap node and several nodes in one process, to try things out
     #[command(after_help = "Example: gossip-cdn demo --nodes 5")]
     Demo(DemoConfig),
+    /// Prepare a data folder from a backup; then start the node on it
+    ///
+    /// The restored node has the files, access keys and shared links of the backup, and a new id. In a network, it
+    /// first catches up with the others, so nothing that was deleted or revoked since the backup comes back. If half of
+    /// the voters or more are restored, run `gossip-cdn recover --yes` once when they have started.
+    #[command(after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
+                            gossip-cdn restore --in-place --data ./copy-of-node-1")]
+    Restore(RestoreArgs),
     /// Print a completion script for a shell
     #[command(after_help = "Example: gossip-cdn completions bash > ~/.local/share/bash-completion/completions/gossip-cdn")]
     Completions {
@@ -60,6 +68,8 @@ enum Invocation {
     Bootstrap(BootstrapConfig),
     /// Serve as a small network.
     Demo(DemoConfig),
+    /// Prepare a data folder.
+    Restore(RestoreArgs),
     /// Print this and exit.
     Print(Vec<u8>),
     /// Ask a node; see [`gossip_cdn_cli::run`].
@@ -88,6 +98,7 @@ fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invo
         }
         Command::Bootstrap(config) => config.check().map(|()| Invocation::Bootstrap(config)).map_err(Misuse::Config),
         Command::Demo(config) => config.check().map(|()| Invocation::Demo(config)).map_err(Misuse::Config),
+        Command::Restore(arguments) => Ok(Invocation::Restore(arguments)),
         Command::Completions { shell } => Ok(Invocation::Print(completions(shell))),
         Command::Client(command) => Ok(Invocation::Client(command)),
     }
@@ -106,6 +117,7 @@ fn main() {
         Ok(Invocation::Node(config)) => (node(*config), None),
         Ok(Invocation::Bootstrap(config)) => (bootstrap(config), None),
         Ok(Invocation::Demo(config)) => (demo(config), None),
+        Ok(Invocation::Restore(arguments)) => (restore(arguments), None),
         Ok(Invocation::Print(text)) => (print(&text), None),
         Ok(Invocation::Client(command)) => {
             let system = System::new();
@@ -147,6 +159,14 @@ fn demo(config: DemoConfig) -> i32 {
         print(text.as_bytes());
     };
     serve(config.log_format, &config.log.clone(), daemon::run_demo(config, announce))
+}
+
+fn restore(arguments: RestoreArgs) -> i32 {
+    match daemon::restore(arguments) {
+        Ok(restored) => restored.notes.iter().fold(i32::from(restored.is_damaged), |code, note| complain(note, code)),
+        Err(error @ RestoreError::Usage(_)) => complain(&error, USAGE),
+        Err(error) => complain(&error, 1),
+    }
 }
 
 /// Runs a server with a log, and returns the exit code.

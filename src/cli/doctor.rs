@@ -219,6 +219,11 @@ async fn ready(client: &Client) -> Finding {
     let (problem, detail) = (client.parse::<Value>(&body).unwrap_or_default(), explain(status, &body));
     match problem["type"].as_str().and_then(|kind| kind.strip_prefix("urn:gossip-cdn:problem:")) {
         Some("catching-up") => Finding::warning("ready", detail, "wait: the node becomes ready by itself"),
+        Some("restored") => Finding::fault(
+            "ready",
+            detail,
+            "start the other voters. If half of them or more are lost or were restored too, run `gossip-cdn recover --yes` at one node",
+        ),
         Some("draining") => Finding::warning("ready", detail, "stop the node when `gossip-cdn drain` says that it can be shut down"),
         _ => Finding::fault("ready", detail, remedy),
     }
@@ -268,7 +273,8 @@ fn damaged_records(status: &Value) -> Option<Finding> {
     let count = status["damage"]["records"].as_u64().filter(|count| *count > 0)?;
     let detail = format!("{count} damaged records were removed when the node started");
     Some(if status["live_members"] == 1 {
-        let remedy = "start another node of the network, restore a backup, or upload the missing files again; also check the disk";
+        let remedy = "start another node of the network, restore a backup with `gossip-cdn restore`, or upload the missing files again; \
+                      also check the disk";
         Finding::fault("records", format!("{detail}, and no other node is running to replace them: blobs or objects are missing"), remedy)
     } else {
         let remedy = "check the disk that holds the node's data folder: it may be failing";

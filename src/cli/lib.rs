@@ -10,12 +10,14 @@
 //! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists and buckets |
 //! | `network`, `doctor`, `placement`, `scrub` | members, diagnosis, replication settings, checking all payloads |
 //! | `lost`, `recover` | content without a live copy; recovery from a lost majority |
+//! | `backup` | copying a running node into a folder |
 //! | `owners`, `access_keys`, `shares` | invitations, expulsions, access keys and shared links |
 //! | `messages` | the message history |
 //! | `screen`, `error` | output, and exit codes |
 
 mod access_keys;
 mod address;
+mod backup;
 mod bucket;
 mod client;
 mod connector;
@@ -94,6 +96,13 @@ pub enum ClientCommand {
     /// may be lost. Prints the blobs and objects whose content is on no live node.
     #[command(after_help = "Example: gossip-cdn recover --node http://127.0.0.1:7702 --yes")]
     Recover(recover::RecoverArgs),
+    /// Copy a running node into a folder; later runs copy only the contents that are new
+    ///
+    /// The backup shows one moment, and has all files, access keys and shared links. It contains secret keys, so a
+    /// locked node gives it only to its admin key: run the command on the node's machine. An interrupted run leaves the
+    /// previous backup intact. To use a backup, see `gossip-cdn restore`.
+    #[command(after_help = "Example: gossip-cdn backup /mnt/backups/node-1")]
+    Backup(backup::BackupArgs),
     /// Show the status of a node
     #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
     Status(network::StatusArgs),
@@ -165,6 +174,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::History(arguments) => messages::history(&screen, arguments).await,
         ClientCommand::AdoptHistory(arguments) => messages::adopt(&screen, arguments).await,
         ClientCommand::Recover(arguments) => recover::run(&screen, arguments).await,
+        ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Members(arguments) => network::members(&screen, arguments).await,
         ClientCommand::Introduce(arguments) => network::introduce(&screen, arguments).await,

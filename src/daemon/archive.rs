@@ -34,23 +34,27 @@ pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<
     }
 }
 
-fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
-    for (founding, size) in store.histories_set_aside().map_err(io::Error::other)? {
-        let path = dir.join(format!("messages-{}.jsonl", founding.id));
-        if size.messages == 0 || path.exists() {
-            continue;
-        }
-        let unfinished = dir.join("tmp").join("messages.jsonl");
-        let mut file = BufWriter::new(File::create(&unfinished)?);
-        let messages = write_messages(store, founding, &mut file)?;
-        if messages == 0 {
-            fs::remove_file(unfinished)?;
-            continue;
-        }
-        file.into_inner()?.sync_data()?;
-        fs::rename(unfinished, &path)?;
-        tracing::warn!(history = %founding.id, messages, file = %path.display(), "this node has left a message history, and saved its messages");
+/// Writes the missing files of the histories that the node has left. Blocks.
+pub(crate) fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
+    let left = store.histories_set_aside().map_err(io::Error::other)?;
+    left.into_iter().filter(|(_, size)| size.messages > 0).try_for_each(|(founding, _)| save(store, dir, founding))
+}
+
+/// Writes the file of one history, unless it exists. Blocks.
+pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<()> {
+    let path = dir.join(format!("messages-{}.jsonl", founding.id));
+    if path.exists() {
+        return Ok(());
     }
+    let unfinished = dir.join("tmp").join("messages.jsonl");
+    let mut file = BufWriter::new(File::create(&unfinished)?);
+    let messages = write_messages(store, founding, &mut file)?;
+    if messages == 0 {
+        return fs::remove_file(unfinished);
+    }
+    file.into_inner()?.sync_data()?;
+    fs::rename(unfinished, &path)?;
+    tracing::warn!(history = %founding.id, messages, file = %path.display(), "this node has left a message history, and saved its messages");
     Ok(())
 }
 

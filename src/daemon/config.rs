@@ -38,7 +38,7 @@ use gossip_cdn_server::timeout::{CLIENT_IDLE, CLIENT_RATE, ClientTimeout};
 use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_service::Settings;
 use gossip_cdn_service::auth::{FAILED_LOGINS, LinkAliases, RootKey};
-use gossip_cdn_store::{NewKey, Pace, Reserve};
+use gossip_cdn_store::{Pace, Reserve};
 pub use join::Join;
 pub use lan::LanSetting;
 use rustls::pki_types::DnsName;
@@ -144,8 +144,8 @@ pub struct NodeConfig {
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.
     pub plain_keys: bool,
-    /// Why the node takes a new key, if it does.
-    pub new_key: Option<NewKey>,
+    /// Whether the node replaces its key.
+    pub new_key: bool,
     /// Largest blob taken, in bytes.
     pub max_blob: u64,
     /// Most uploads at the same time.
@@ -241,7 +241,7 @@ impl NodeConfig {
             buckets: stronger(flags.s3_bucket, file.s3_bucket).iter().flat_map(|names| names.split_whitespace()).map(Into::into).collect(),
             public_blobs: flags.public_blobs || file.public_blobs,
             plain_keys: flags.plain_keys || file.plain_keys,
-            new_key: flags.restored.then_some(NewKey::Restored).or(flags.new_key.then_some(NewKey::Rotated)),
+            new_key: flags.new_key,
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
             max_connections: flags
@@ -351,6 +351,7 @@ impl NodeConfig {
             limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
             admin_key,
             link_aliases: LinkAliases::default(),
+            unconfirmed: Default::default(),
             max_requests: self.max_connections.or_else(|| closed.then(default_max_connections)).map(|most| most / 2),
             failed_logins: self.failed_logins,
             is_locked: closed,
@@ -541,9 +542,7 @@ mod tests {
 
     #[test]
     fn every_setting_of_a_node_can_come_from_the_environment_but_a_restore() {
-        for argument in
-            Cli::command().get_arguments().filter(|argument| !["help", "restored", "new_key"].contains(&argument.get_id().as_str()))
-        {
+        for argument in Cli::command().get_arguments().filter(|argument| !["help", "new_key"].contains(&argument.get_id().as_str())) {
             let name = match argument.get_id().as_str() {
                 "s3_bucket" => "S3_BUCKET".to_owned(),
                 other => format!("GOSSIP_CDN_{}", other.to_uppercase()),

@@ -8,8 +8,8 @@
 use std::path::Path;
 
 use futures_util::future::join_all;
+use gossip_cdn_protocol::Member;
 use gossip_cdn_protocol::model::admission::{Enrolment, Invitation, OwnerKey};
-use gossip_cdn_protocol::{Member, PublicKey};
 use gossip_cdn_runtime::peers::{EnrolmentError, ask_for_invitation, public_invitation};
 use gossip_cdn_server::clock;
 use gossip_cdn_store::{Identity, OpenError, Options, Store, Writer};
@@ -39,20 +39,21 @@ pub(super) async fn open(config: &NodeConfig, dir: &Path) -> Result<(Store, Writ
     // An earlier invitation may have expired before the node reached a member, and a restored node has a new key.
     if let Some(Ok(Join::Member(address))) = &config.join
         && !is_new
-        && (!is_admitted(&opened.0.identity()) || known_members(&opened.0)?.is_empty())
+        && (!opened.0.identity().is_admitted() || known_members(&opened.0)?.is_empty())
     {
         drop(opened);
         let entry = Some(Enrolment::Invited(ask(config, address).await?));
-        opened = open_store(config, dir, Options { entry, new_key: None, refuses_open_folder: false, ..options }).await?;
+        opened = open_store(config, dir, Options { entry, new_key: false, refuses_open_folder: false, ..options }).await?;
     }
     check_credentials(config, &opened.0.identity()).await?;
     Ok(opened)
 }
 
-/// The other members of a closed network that the node has met.
+/// The other members of a closed network that the node has met. The old identity of a restored node is not one of them
+/// while it has only the entry of incarnation 0 that the restore has made.
 pub(super) fn known_members(store: &Store) -> Result<Vec<Member>, StartError> {
     let (me, mut members) = (store.identity().id, store.members().map_err(StartError::Unreadable)?);
-    members.retain(|member| member.id != me && member.proof.is_some());
+    members.retain(|member| member.id != me && member.proof.is_some() && member.incarnation > 0);
     Ok(members)
 }
 
@@ -103,20 +104,13 @@ async fn ask(config: &NodeConfig, address: &str) -> Result<Invitation, StartErro
     })
 }
 
-fn is_admitted(identity: &Identity) -> bool {
-    identity
-        .node_credentials
-        .as_ref()
-        .is_some_and(|credentials| credentials.admission.admits(credentials.network, PublicKey(identity.public)))
-}
-
 /// Refuses a `--join` that cannot be used, unless the node has joined already. Warns if the node needs a new
 /// invitation, or if it has a root key although anybody can join its network.
 async fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let Some(credentials) = &identity.node_credentials else {
         return config.join.clone().transpose().map(|_| ()).map_err(|error| StartError::Config(error.to_string()));
     };
-    if !is_admitted(identity) {
+    if !identity.is_admitted() {
         tracing::warn!(
             "this node's key has changed, and the network does not recognise the new key: restart the node once with a new invitation (--join)"
         );

@@ -17,6 +17,7 @@ mod demo;
 mod enrolment;
 mod open_files;
 mod remote_tier;
+mod restore;
 mod router;
 mod tls;
 
@@ -57,9 +58,11 @@ use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
 
 pub use self::demo::{RunningDemo, run_demo};
+pub use self::restore::{RestoreArgs, RestoreError, Restored, restore};
 use crate::acme::{Renewed, Renewer};
 use crate::address::{Advertised, Contacts};
 use crate::config::{LISTEN, NodeConfig};
+use crate::restore::marker::Marker;
 
 /// How long the remaining requests may take after the server has stopped accepting connections.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -263,6 +266,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let listener = serve::listen(config.listen.unwrap_or(LISTEN)).map_err(StartError::Listen)?;
     let port = listener.local_addr()?.port();
     let dir = config.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")));
+    let restored = Marker::at_start(&dir)?;
     let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir)).await?;
     let address = listener.local_addr()?;
     let credentials = store.identity().node_credentials;
@@ -289,7 +293,9 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
         heartbeats: lan.is_some(),
         placement: config.placement.clone(),
         // Only the node that has created a closed network has no entrances.
-        found: config.found || config.key.is_some() && credentials.is_some_and(|credentials| credentials.entrances.is_empty()),
+        found: config.found
+            || restored.as_ref().is_some_and(|marker| marker.founds)
+            || config.key.is_some() && credentials.is_some_and(|credentials| credentials.entrances.is_empty()),
         standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
         voters: config.voters,
         votes: config.votes,
@@ -301,6 +307,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     let (archived, folder, joined) = (store.clone(), dir.clone(), handle.joined());
     spawn_on(&arbiters[0].handle(), move || archive::run(archived, folder, joined));
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
+    settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &arbiters[0].handle())).unwrap_or_default();
     let tasks = TaskTracker::new();
     let (renewer, renewed) = config.acme.clone().map(|settings| Renewer::new(settings, &dir)).unzip();
     let (server, streams, service) = serve(&config, (listener, certificate, renewed), settings, (&store, scrub), &handle, &tasks, health)?;

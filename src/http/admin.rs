@@ -1,7 +1,8 @@
-//! HTTP routes for operators: monitoring, membership, access keys, replica placement, integrity checks and recovery.
+//! HTTP routes for operators: monitoring, membership, access keys, replica placement, scrubs, backups and recovery.
 
 pub(crate) mod access_keys;
 pub(crate) mod admin_key;
+pub(crate) mod backup;
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod invitations;

@@ -3,6 +3,7 @@
 //! This crate does no I/O and depends on no HTTP framework, so a client can use it without building a node.
 
 pub mod access;
+pub mod backup;
 pub mod blobs;
 pub mod buckets;
 pub mod events;

@@ -5,7 +5,7 @@
 //!
 //! 1. An open node allows everything. A locked node denies by default, and the client's address never grants a right.
 //! 2. An issued key has the rights in its scope. There are no bucket policies, per-user ACLs or explicit deny rules.
-//! 3. The root key has every right, except to download the owner key. Only the node's admin key may do that.
+//! 3. The root key has every right, except to download the owner key or a backup. Only the admin key may do that.
 //! 4. Issued keys cannot invite or expel nodes. Every node knows their secrets and can issue more of them, so one
 //!    stolen node could otherwise take over the network.
 //! 5. Anybody may read a public blob, and the objects under a public prefix of a bucket. Listing these objects is
@@ -14,6 +14,8 @@
 //!    key. If the object is deleted or unknown, its bucket is unknown too, so only a right on all buckets is enough.
 //! 7. A refusal is the same whether or not the resource exists. The private buckets of other owners look as if they did
 //!    not exist, to every principal.
+//! 8. A restored node serves only the admin key and the root key until it has caught up, because it does not know what
+//!    was revoked, deleted or made private after its backup.
 //!
 //! | module | contents |
 //! |---|---|
@@ -52,7 +54,7 @@ pub enum Resource<'a> {
     Node,
     /// Who belongs to a closed network: its invitations, introductions and expulsions.
     Membership,
-    /// The owner key, which signs invitations and expulsions.
+    /// The owner key, which signs invitations and expulsions; also a backup, which may contain it.
     OwnerKey,
     /// A blob or an object, by its GUID.
     Blob(BlobId),
@@ -69,6 +71,14 @@ pub enum Resource<'a> {
 impl Service {
     /// Checks that the principal has the right on the resource. Returns who else may see the response.
     pub fn authorize(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
+        let exposure = self.decide(principal, right, resource)?;
+        if !matches!(principal, Principal::Admin | Principal::Root | Principal::Everybody) {
+            self.settings.unconfirmed.check()?;
+        }
+        Ok(exposure)
+    }
+
+    fn decide(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
         if let Resource::Blob(blob) = resource {
             return self.authorize_blob(principal, right, blob);
         }

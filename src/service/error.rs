@@ -99,6 +99,8 @@ pub enum Error {
     KeyTaken,
     /// No member of the network has answered this node's invitation yet.
     NotAdmitted,
+    /// This node was restored from a backup, and has not caught up with its network yet.
+    Unconfirmed,
     /// The network refuses this node.
     Refused,
     /// No member can call this node, so none could fetch what it is given.
@@ -234,6 +236,8 @@ impl Error {
                  the node that made the invitation is running and reachable.".into()),
             Self::Unreachable => (K::Unavailable(10), "unreachable", "No other node can connect to this one, so it accepts no writes: they could not be \
                  copied. Use another node, and run `gossip-cdn doctor` here.".into()),
+            Self::Unconfirmed => (K::Unavailable(1), "restored", "This node was restored from a backup, and has not caught up with a majority of \
+                 the voting nodes yet. If this continues, run `gossip-cdn doctor` at this node.".into()),
             Self::Refused => (K::Unavailable(60), "refused", "The network refuses this node, so it accepts no writes, and its data may be outdated. Use \
                  another node, and run `gossip-cdn doctor` at this one for the reason.".into()),
             Self::Stopped => (K::Unavailable(5), "stopping", "This node is stopping.".into()),

@@ -16,8 +16,10 @@
 //! | [`network`] | queries about other nodes, replication and capacity |
 //! | [`health`] | whether the files of the whole network have their copies |
 //! | [`readiness`], [`shutdown`] | whether a node is fit to serve; what it waits for before it stops |
+//! | [`backup`] | a consistent copy of the running node |
 
 pub mod auth;
+pub mod backup;
 pub mod barriers;
 pub mod blobs;
 pub mod buckets;
@@ -43,6 +45,7 @@ use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_runtime::peers::{Peers, own_key};
 use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
+use tokio::sync::Semaphore;
 
 use self::auth::AuthState;
 use self::barriers::Barriers;
@@ -83,6 +86,8 @@ pub struct Service {
     pub shutdown: Shutdown,
     /// Reads the wall clock.
     pub wall: fn() -> WallTime,
+    /// Has one permit, for the backup that is under way.
+    backups: Arc<Semaphore>,
 }
 
 impl Service {
@@ -102,6 +107,7 @@ impl Service {
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone(), tasks);
         let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
         let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
+        let backups = Arc::new(Semaphore::new(1));
         move || Self {
             peers: Peers::new(&own_key(&store), driver.routes().clone()),
             store: store.clone(),
@@ -116,6 +122,7 @@ impl Service {
             pools: pools.clone(),
             shutdown: shutdown.clone(),
             wall,
+            backups: Arc::clone(&backups),
         }
     }
 }

@@ -124,7 +124,7 @@ impl Service {
     }
 
     /// At most [`MAX_ASKED`] other members that are alive.
-    async fn live_members(&self) -> Result<Vec<Member>, Error> {
+    pub(crate) async fn live_members(&self) -> Result<Vec<Member>, Error> {
         let members = self.driver.look(|node, _| {
             let live = node.membership().others().map(|(member, _)| member).filter(|member| node.membership().is_live(member.id));
             live.take(MAX_ASKED).cloned().collect()

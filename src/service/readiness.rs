@@ -1,5 +1,7 @@
 //! Decides whether this node is fit to serve clients, from the state of its core and its disk.
 
+mod restored;
+
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::Status;
@@ -7,6 +9,7 @@ use gossip_cdn_protocol::node::{Acceptance, STARTUP_WAIT};
 use gossip_cdn_protocol::{Node, Now, Reachability, Store as _};
 use gossip_cdn_store::Store;
 
+pub use self::restored::{Unconfirmed, forget_predecessors};
 use crate::{Error, Service};
 
 /// A disk that takes longer for one write or read counts as hanging. A guess: a busy one needs a second or two.
@@ -23,6 +26,7 @@ pub struct Signs {
     /// It reaches members, but has yet to be called by one.
     awaits_call: bool,
     is_unreachable: bool,
+    is_unconfirmed: bool,
     is_hanging: bool,
     is_full: bool,
     /// It gives no space, so it serves current data but accepts no uploads.
@@ -45,7 +49,8 @@ impl Service {
 impl Signs {
     async fn read(service: &Service, uptime: Duration) -> Result<Self, Error> {
         let signs = service.driver.look(move |node, now| Self::of(node, now, uptime)).await??;
-        Ok(Self { is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
+        let is_unconfirmed = service.settings.unconfirmed.check().is_err();
+        Ok(Self { is_unconfirmed, is_hanging: service.driver.disk_delay().await? >= MAX_DISK_DELAY, ..signs })
     }
 
     /// Why the records of a node that is past its start may be outdated; `None` if nothing suggests that.
@@ -65,6 +70,7 @@ impl Signs {
             is_refused: node.acceptance() == Acceptance::Refused,
             awaits_call: reachability == Reachability::Checking,
             is_unreachable: reachability == Reachability::Unreachable,
+            is_unconfirmed: false,
             is_hanging: false,
             is_full: drops_records || history.founding.is_some() && !history.has_room,
             is_draining: node.is_draining(),
@@ -88,6 +94,9 @@ impl Signs {
             ("disk-hangs", "The disk of this node has not responded for ten seconds, so its data may be outdated.")
         } else if self.is_full {
             ("behind-full-disk", "The disk of this node is too full to apply new writes, so its data may be outdated.")
+        } else if self.is_unconfirmed {
+            let (_, code, why) = Error::Unconfirmed.describe();
+            return Some((code, why));
         } else if is_behind {
             ("catching-up", "This node is catching up with the others.")
         } else if self.awaits_call {
@@ -117,6 +126,7 @@ mod tests {
             (Signs { is_refused: true, ..healthy }, false),
             (Signs { awaits_call: true, ..healthy }, false),
             (Signs { is_unreachable: true, ..healthy }, false),
+            (Signs { is_unconfirmed: true, is_alone: true, ..healthy }, false),
             (Signs { is_hanging: true, ..healthy }, false),
             (Signs { is_full: true, ..healthy }, false),
         ] {

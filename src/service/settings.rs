@@ -7,6 +7,7 @@ use gossip_cdn_server::timeout::ClientTimeout;
 
 use crate::auth::{LinkAliases, RootKey};
 use crate::blobs::Limits;
+use crate::readiness::Unconfirmed;
 
 /// The operator's settings for the APIs.
 #[derive(Debug, Clone)]
@@ -37,6 +38,8 @@ pub struct Settings {
     pub root_key: Option<RootKey>,
     /// How shared links name these two keys.
     pub link_aliases: LinkAliases,
+    /// Whether the node was restored, and has yet to catch up.
+    pub unconfirmed: Unconfirmed,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.

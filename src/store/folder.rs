@@ -11,6 +11,7 @@
 //! DIR/uploads/       the parts of multipart uploads
 //! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
 //! DIR/messages-*     the messages of histories that the node has left; not managed by the store
+//! DIR/restored.json  present from a restore until the node has caught up; not managed by the store
 //! DIR/tmp/           uploads in progress; emptied at startup
 //! ```
 //!
@@ -36,7 +37,7 @@ use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
 /// The format that this release writes.
-const FORMAT: u32 = 9;
+pub(super) const FORMAT: u32 = 9;
 /// The oldest format that this release opens. It upgrades such a folder.
 const OLDEST_FORMAT: u32 = 8;
 
@@ -105,7 +106,7 @@ pub enum OpenError {
     OlderNetwork,
     /// The node cannot replace its key.
     #[error(
-        "--new-key works only for members of a closed network, and at most {MAX_SUCCESSORS} times per node; use --restored to give this node a new identity and keep its blobs"
+        "--new-key works only for members of a closed network, and at most {MAX_SUCCESSORS} times per node; `gossip-cdn restore --in-place` gives this node a new identity and keeps its blobs"
     )]
     NoSuccessor,
     /// A file or folder cannot be made, read or written.
@@ -118,8 +119,8 @@ pub enum OpenError {
     },
     /// The database does not open.
     #[error(
-        "cannot open the database in {}: {reason}; restore the folder from a backup and start with --restored, or choose an empty \
-         folder with --data, and the node will fetch the data from the other nodes",
+        "cannot open the database in {}: {reason}; move the folder aside. Then run `gossip-cdn restore BACKUP --data DIR`, or start \
+         with an empty folder, and the node will fetch the data from the other nodes",
         .dir.display()
     )]
     Database {
@@ -197,6 +198,11 @@ impl Folder {
     pub(super) fn publish_database(&self) -> io::Result<()> {
         fs::rename(self.temporary_database(), self.database())?;
         sync_dir(&self.dir)
+    }
+
+    /// Removes the database and the journal, so that a restore can begin again.
+    pub(super) fn remove_database(&self) -> io::Result<()> {
+        remove(&self.database()).and_then(|()| remove(&self.journal()))
     }
 
     /// The path of a large payload's file.
@@ -443,6 +449,12 @@ fn check(dir: &Path, cluster: &str) -> Result<Option<u32>, OpenError> {
         return Err(OpenError::OtherCluster { found: format_file.cluster, wanted: cluster.to_owned() });
     }
     Ok(Some(format_file.format))
+}
+
+/// The cluster that an existing folder belongs to.
+pub(super) fn cluster_of(dir: &Path) -> Result<String, OpenError> {
+    let path = format_file_path(dir);
+    at(&path, fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<FormatFile>(&json)?.cluster)))
 }
 
 pub(super) fn format_file_path(dir: &Path) -> PathBuf {

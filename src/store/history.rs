@@ -11,7 +11,7 @@
 mod changes;
 pub(super) mod rows;
 
-pub(super) use changes::{Changing, mark_incomplete, weight};
+pub(super) use changes::{Changing, mark_incomplete, remove_all, weight};
 use gossip_cdn_protocol::history::chain::Link;
 use gossip_cdn_protocol::history::disk::{Founding, HistoryStore, Place, Remembered};
 use gossip_cdn_protocol::history::message::{Channel, Message, MessageId};

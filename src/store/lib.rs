@@ -34,7 +34,9 @@
 //! | `history` | the log of messages and ordered writes, and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
 //! | `bucket_usage` | the number of objects and bytes in each bucket |
+//! | `backup` | snapshots for backups, and the data folder of a restored node |
 
+mod backup;
 mod bucket_usage;
 mod copies;
 mod database;
@@ -66,6 +68,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+pub use backup::{Imported, Needed, Restoration, Snapshot};
 use bucket_usage::Unfinished;
 pub use bucket_usage::{BucketUsage, Destination, RECORD_OVERHEAD, record_cost, version_cost};
 use bytes::Bytes;
@@ -133,15 +136,6 @@ pub enum Reserve {
     Bytes(u64),
 }
 
-/// Why a node takes a new key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NewKey {
-    /// The folder is a copy or came from a backup, so it becomes another node.
-    Restored,
-    /// The old key signs the new one, so it stays the same node of its closed network.
-    Rotated,
-}
-
 /// How a store is opened.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -155,8 +149,8 @@ pub struct Options {
     pub space: Option<u64>,
     /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
-    /// Why the node takes a new key, if it does. It keeps its blobs.
-    pub new_key: Option<NewKey>,
+    /// Whether the node replaces its key. The old key signs the new one, so it keeps its id in its closed network.
+    pub new_key: bool,
     /// How the node comes into a closed network, unless it belongs to one already.
     pub entry: Option<Enrolment>,
     /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the folder.
@@ -172,7 +166,7 @@ impl Options {
             reserve: Reserve::Bytes(0),
             space: None,
             fresh_key,
-            new_key: None,
+            new_key: false,
             entry: None,
             refuses_open_folder: false,
         }
@@ -202,6 +196,11 @@ impl Identity {
             node_credentials.map(|node_credentials| node_credentials.renewed(&key, entry)).or_else(|| Some(entry?.node_credentials(&key)));
         let PublicKey(public) = node_credentials.as_ref().map_or(key.public(), |node_credentials| node_credentials.first);
         Self { secret, public, id: NodeId::from_public_key(&public), incarnation, node_credentials }
+    }
+
+    /// Whether the node belongs to a closed network, and its admission is for its present identity.
+    pub fn is_admitted(&self) -> bool {
+        self.node_credentials.as_ref().is_some_and(|credentials| credentials.admission.admits(credentials.network, PublicKey(self.public)))
     }
 
     /// What the core needs to sign; `None` in an open network.

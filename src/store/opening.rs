@@ -49,7 +49,7 @@ use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
-use super::{Identity, NewKey, OpenError, Options, Shared, Usage, bucket_usage, history, multipart, reserve, unless_damaged};
+use super::{Identity, OpenError, Options, Shared, Usage, bucket_usage, history, multipart, reserve, unless_damaged};
 
 pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<Shared>, mpsc::Receiver<Request>, Committer), OpenError> {
     let folder = Folder::claim(dir, &options.cluster, faults.clone())?;
@@ -73,7 +73,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
     let view = || recent.view(|| database.begin_read());
     let (identity, usage) = unless_damaged(|| Ok((identity(&view()?, &options)?, view()?.meta(tables::USAGE)?))).map_err(refused)?;
     unless_damaged(|| check_entry(&view()?, &identity, &options)).map_err(refused)??;
-    let identity = if options.new_key == Some(NewKey::Rotated) { rotated(identity, options.fresh_key)? } else { identity };
+    let identity = if options.new_key { rotated(identity, options.fresh_key)? } else { identity };
     let invited = invited(&identity, options.entry.as_ref())?;
     let layout: Option<Layout> = unless_damaged(|| view()?.meta(tables::LAYOUT)).map_err(refused)?;
     let offered = layout.and_then(|layout| Some(layout.offers.get(&identity.id)?.space)).unwrap_or(0);
@@ -105,7 +105,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         generations: 0.into(),
         identity: Mutex::new(identity.clone()),
         hasher,
-        options: Options { new_key: None, entry: None, ..options },
+        options: Options { new_key: false, entry: None, ..options },
         database,
         folder,
     });
@@ -292,7 +292,7 @@ fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error> {
 /// The identity of this node in its next incarnation.
 fn identity(rows: &View, options: &Options) -> Result<Identity, Error> {
     let known = rows.get(tables::META, tables::SECRET)?.and_then(|row| <[u8; 32]>::try_from(row.value()).ok());
-    let (secret, incarnation) = match known.filter(|_| options.new_key != Some(NewKey::Restored)) {
+    let (secret, incarnation) = match known {
         Some(secret) => (secret, rows.meta::<u64>(tables::INCARNATION)?.unwrap_or_default()),
         None => (options.fresh_key, 0),
     };
@@ -438,7 +438,7 @@ mod tests {
         transaction.commit().unwrap();
         drop((store, writer));
         let message = refused(dir.path(), options()).to_string();
-        assert!(["objects_v1", "--restored", "--data"].iter().all(|part| message.contains(part)), "{message}");
+        assert!(["objects_v1", "gossip-cdn restore", "--data"].iter().all(|part| message.contains(part)), "{message}");
     }
 
     #[test]
@@ -459,7 +459,7 @@ mod tests {
         for length in [CAPACITY as u64 - 1, 4096, 0] {
             journal.set_len(length).unwrap();
             let message = refused(dir.path(), options()).to_string();
-            assert!(message.contains("journal is truncated") && message.contains("--restored"), "{message}");
+            assert!(message.contains("journal is truncated") && message.contains("gossip-cdn restore"), "{message}");
             assert_eq!(journal.metadata().unwrap().len(), length);
         }
     }
@@ -482,7 +482,7 @@ mod tests {
         assert_eq!((first.incarnation, second.incarnation), (1, 2));
         assert_eq!((first.id, first.secret), (second.id, second.secret));
         assert_eq!(first.id, NodeId::from_public_key(&first.public));
-        let restored = open(Options { fresh_key: [9; 32], new_key: Some(NewKey::Restored), ..options() });
+        let restored = crate::Restoration::of_copy(dir.path(), [9; 32]).unwrap().finish(true).unwrap().identity();
         assert_eq!((restored.incarnation, restored.secret), (1, [9; 32]));
         assert_ne!(restored.id, first.id);
     }
@@ -501,7 +501,7 @@ mod tests {
         let (store, writer) = Store::open(dir.path(), options()).unwrap();
         assert_eq!(store.identity().incarnation, 41);
         drop((store, writer));
-        let (store, _writer) = Store::open(dir.path(), Options { new_key: Some(NewKey::Restored), ..options() }).unwrap();
+        let store = crate::Restoration::of_copy(dir.path(), [9; 32]).unwrap().finish(true).unwrap();
         assert_eq!(store.blob(blob(1)).unwrap(), Some(record));
     }
 

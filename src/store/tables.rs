@@ -17,6 +17,7 @@ use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction
 use uuid::Uuid;
 
 use crate::remote::ObjectName;
+use crate::view::View;
 
 /// A [`RecordKey`]: 8 bytes of hash, 16 of GUID.
 pub(super) type KeyBytes = [u8; 24];
@@ -38,6 +39,9 @@ pub(super) struct StoreTable<K: Key + 'static, V: Value + 'static> {
 
 /// A key with its value, both as the database encodes them. Without a value the row is deleted.
 pub(super) type Row = (Bytes, Option<Bytes>);
+
+/// Takes the number of a table, and the key and the value of a row as the database encodes them.
+type Visitor<'a> = &'a mut dyn FnMut(u8, &[u8], &[u8]) -> std::io::Result<()>;
 
 /// Names every table once, with what the journal and the database need to know of it.
 macro_rules! tables {
@@ -61,6 +65,14 @@ macro_rules! tables {
         pub(super) fn require_all(transaction: &ReadTransaction) -> Result<(), Error> {
             $(if $name.number != BUCKET_USAGE.number {
                 transaction.open_table($name.definition)?;
+            })*
+            Ok(())
+        }
+
+        /// Visits all rows in the order of their tables and keys, except those of the `omitted` tables.
+        pub(super) fn visit(view: &View, omitted: &[u8], visitor: Visitor<'_>) -> Result<(), Error> {
+            $(if !omitted.contains(&$name.number) {
+                visit_table(view, $name, visitor)?;
             })*
             Ok(())
         }
@@ -144,6 +156,15 @@ tables! {
     30 DOOMED: &[u8; 40] => (), "doomed_v1";
     /// The objects and bytes of each bucket, by owner and name: see [`super::bucket_usage`].
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
+}
+
+fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {
+    let number = table.number;
+    for row in view.range(table, ..)? {
+        let (key, value) = row?;
+        visitor(number, K::as_bytes(&key.value()).as_ref(), V::as_bytes(&value.value()).as_ref())?;
+    }
+    Ok(())
 }
 
 /// Puts rows into the table with that definition.

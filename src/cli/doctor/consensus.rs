@@ -26,8 +26,8 @@ pub(super) fn history(status: Result<&Value, &CommandError>, members: Result<&Va
     }
     let forks: Vec<String> = entries(history, "forks").map(fork).collect();
     if !forks.is_empty() {
-        let remedy = "a node violated the protocol, or a voter's folder was restored without --restored. Do not rely on the order \
-            of messages and writes from that log position on; see \"When the history has forked\" in docs/running.md";
+        let remedy = "a node violated the protocol, or a voter's folder was put back without `gossip-cdn restore`. Do not rely on \
+            the order of messages and writes from that log position on; see \"When the history has forked\" in docs/running.md";
         return Finding::fault(CHECK, format!("{detail}; the history has forked: {}", forks.join("; ")), remedy);
     }
     if history["superseded"] == true {

@@ -76,7 +76,7 @@ fn rejected(status: &Value, known: &Value) -> Option<Finding> {
     let remedy = if is_expelled {
         format!("this node cannot rejoin with its data folder: move the folder aside, {REINVITE}")
     } else if is(NotAdmitted::OldKey) {
-        format!("stop the node that has the newer key if it still runs; then {REINVITE}, and with --restored")
+        format!("this data folder is an old copy: stop this node, run `gossip-cdn restore --in-place --data DIR`, then {REINVITE}")
     } else if status["closed"] == true {
         format!("{REINVITE}; it keeps its data. A node that joins by URL with the root key only needs a restart")
     } else {

@@ -114,15 +114,10 @@ pub struct NodeArgs {
     /// On a locked node: accept keys sent over plain HTTP from public addresses, where others can read them
     #[arg(long, env = "GOSSIP_CDN_PLAIN_KEYS", value_parser = BoolishValueParser::new())]
     pub(super) plain_keys: bool,
-    /// Start from a data folder that was copied or restored from a backup. The node keeps its blobs and generates a new
-    /// key. Use for one start only
-    #[serde(skip)]
-    #[arg(long)]
-    pub(super) restored: bool,
     /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs. Use for one start
     /// only
     #[serde(skip)]
-    #[arg(long, conflicts_with = "restored")]
+    #[arg(long)]
     pub(super) new_key: bool,
     /// Largest blob that the node accepts [default: 64GiB]
     #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_MAX_BLOB")]

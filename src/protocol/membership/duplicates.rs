@@ -2,7 +2,7 @@
 //!
 //! This happens when a data folder is copied and started twice, or restored from a backup. Vector clocks assume that a
 //! node has seen all earlier writes under its id, so such a node would overwrite versions that it never saw. The remedy
-//! is the same as with `--restored`: keep the blobs and generate a new key.
+//! is the same as in a restore: keep the blobs and generate a new key.
 //!
 //! 1. A node detects a duplicate when a peer reports something that the node never did: a write, message, ballot or
 //!    vote that is not on its disk, or an incarnation number or address that it has not used.

@@ -37,6 +37,10 @@ pub(super) struct Readiness {
     pub(super) refusers: BTreeSet<NodeId>,
     /// The last persist that the first reconciliation needs; `None` until that reconciliation has ended.
     reconciled: Option<PersistId>,
+    /// Whether this node has taken the records of a trusted member since its start.
+    has_compared_records: bool,
+    /// Whether it has taken the ledger of another node of its owner since its start.
+    pub(super) has_compared_ledger: bool,
 }
 
 impl<S: Store> Node<S> {
@@ -63,6 +67,14 @@ impl<S: Store> Node<S> {
             Some(last) => self.after.keys().next().is_some_and(|oldest| *oldest <= last),
             None => self.has_other_members(),
         }
+    }
+
+    /// Whether this node has compared its records and its ledger with those of another node since its start. It need
+    /// not, if all members from which it would take them have failed to answer.
+    pub fn has_compared_state(&self) -> bool {
+        let alive = || self.membership.others().filter(|(member, _)| member.state == MemberState::Alive).map(|(member, _)| member.id);
+        (self.readiness.has_compared_records || !alive().any(|id| self.membership.trusts(id)))
+            && (self.readiness.has_compared_ledger || !alive().any(|id| self.is_own(id)))
     }
 
     /// Whether this node knows another member that is not forgotten.
@@ -94,6 +106,7 @@ impl<S: Store> Node<S> {
 
     /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted member answers.
     pub(super) fn on_reconciled(&mut self, peer: NodeId) {
+        self.readiness.has_compared_records |= self.membership.trusts(peer);
         if self.readiness.reconciled.is_none() && (self.membership.trusts(peer) || !self.hears_trusted_member()) {
             self.end_startup();
         }

@@ -126,6 +126,8 @@ impl<S: Store> Node<S> {
         }
         if theirs.grants != self.ledger_fingerprint(peer) {
             self.send_ledger(peer, out);
+        } else {
+            self.readiness.has_compared_ledger |= self.is_own(peer);
         }
         let Some(root) = theirs.root.filter(|root| *root != self.records.summary().root()) else {
             self.counters.exchanges_equal += 1;

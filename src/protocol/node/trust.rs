@@ -346,7 +346,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Whether a node belongs to this node's owner, and was not expelled. An open network has no owners.
-    fn is_own(&self, node: NodeId) -> bool {
+    pub(super) fn is_own(&self, node: NodeId) -> bool {
         self.credentials.is_some() && self.membership.is_own(node)
     }
 
@@ -397,6 +397,7 @@ impl<S: Store> Node<S> {
         // expelled node, and a node could plant a secret that outlives its own expulsion.
         let expulsions = self.expulsions();
         theirs.retain(|key| key.expulsions <= expulsions);
+        self.readiness.has_compared_ledger = true;
         let before = self.ledger.clone();
         self.ledger.merge(theirs);
         if self.ledger != before {

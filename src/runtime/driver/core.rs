@@ -268,8 +268,8 @@ impl Core {
             }
             Output::IdentityTaken(conflict) => {
                 tracing::warn!(
-                    "{conflict}: the data folder was copied or restored from a backup without --restored; generating a \
-                     new key for this node (its blobs are kept)"
+                    "{conflict}: the data folder was copied or put back without `gossip-cdn restore --in-place`; generating \
+                     a new key for this node (its blobs are kept)"
                 );
                 self.key_taken = true;
             }

@@ -31,7 +31,7 @@ const BUSY: [&str; 3] = ["busy", "too-many-uploads", "SlowDown"];
 pub enum Action {
     /// A change to keys, shared links, members or settings.
     Admin,
-    /// A download of the owner key.
+    /// A download of the owner key, or of a backup.
     OwnerKey,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn write(request: &HttpRequest, details: &Details, Outcome { method, 
         let suppressed = (suppressed > 0).then_some(suppressed);
         log!(AUDIT, Level::INFO, suppressed, "refused");
     } else if details.action == Some(Action::OwnerKey) && status < 400 {
-        log!(AUDIT, Level::WARN, "the owner key was downloaded; whoever has it controls the network");
+        log!(AUDIT, Level::WARN, "the owner key or a backup was downloaded; whoever has the owner key controls the network");
     } else if details.action.is_some() {
         log!(AUDIT, Level::INFO, subject, "administrative action");
     }

@@ -84,8 +84,8 @@ impl Denial {
             }
             Self::NeedsAdminKey => forbidden(
                 "right",
-                "Only the admin key in the node's data folder can download the owner key. Run the command on the node's machine, as \
-                 the user that runs the node.",
+                "Only the admin key in the node's data folder can download the owner key or a backup. Run the command on the node's \
+                 machine, as the user that runs the node.",
             ),
             Self::Throttled => (
                 ErrorKind::Throttled(60),

@@ -53,6 +53,22 @@ pub(crate) fn mark_incomplete(transaction: &WriteTransaction) -> Result<(), Erro
     Ok(())
 }
 
+/// Removes all histories. Only a node with a new key may do this, because a node must remember its votes and the
+/// histories that it has left. The transaction must have all rows of the journal.
+pub(crate) fn remove_all(transaction: &WriteTransaction) -> Result<(), Error> {
+    transaction.open_table(tables::META.definition)?.remove(tables::HISTORY)?;
+    transaction.delete_table(tables::HISTORIES.definition)?;
+    transaction.delete_table(tables::SLOTS.definition)?;
+    transaction.delete_table(tables::CHAIN.definition)?;
+    transaction.delete_table(tables::TAIL.definition)?;
+    transaction.delete_table(tables::KEPT.definition)?;
+    transaction.delete_table(tables::PLACES.definition)?;
+    transaction.delete_table(tables::INDEXES.definition)?;
+    transaction.delete_table(tables::FIRSTS.definition)?;
+    transaction.delete_table(tables::LAST.definition)?;
+    tables::make(transaction)
+}
+
 /// The history that a commit changes, cached in front of its rows.
 pub(crate) struct Changing {
     id: Uuid,

@@ -11,6 +11,7 @@
 //! 4. The bytes of a small upload are held here, in memory, until a record or a stored pin refers to them. This puts
 //!    the bytes and the reference into one commit. Without such a reference, the bytes are discarded when the last pin
 //!    is dropped.
+//! 5. During a [`Pause`], every payload counts as pinned.
 //!
 //! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
 
@@ -47,9 +48,15 @@ struct PinState {
     waiting_bytes: usize,
     /// Unclaimed payloads that stay for readers at other nodes.
     covered: Covered,
+    /// How many [`Pause`]s there are.
+    pauses: usize,
 }
 
 impl PinState {
+    fn protects(&self, hash: ContentHash) -> bool {
+        self.pauses > 0 || self.counts.contains_key(&hash)
+    }
+
     fn take_waiting(&mut self, hash: ContentHash) -> Option<Bytes> {
         let bytes = self.waiting.remove(&hash)?;
         self.waiting_bytes -= bytes.len();
@@ -91,7 +98,7 @@ impl Pins {
     /// Condemns a payload that no record claims, unless it is pinned. Returns whether it did.
     pub(crate) fn condemn(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
-        let pinned = state.counts.contains_key(&hash);
+        let pinned = state.protects(hash);
         if pinned {
             state.spared.insert(hash);
         } else {
@@ -105,7 +112,7 @@ impl Pins {
     /// their names. Returns whether it did.
     pub(crate) fn condemn_files(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
-        let free = !state.counts.contains_key(&hash);
+        let free = !state.protects(hash);
         if free {
             state.condemned.insert(hash);
         }
@@ -188,6 +195,30 @@ impl Pins {
         while state.condemned.contains(&hash) {
             self.changed.wait(&mut state);
         }
+    }
+}
+
+/// Keeps all payloads from being collected or evicted until it is dropped.
+pub(crate) struct Pause<'a>(&'a Shared);
+
+impl Shared {
+    /// Begins a pause, and blocks until the collections under way have ended.
+    pub(crate) fn pause_collection(&self) -> Pause<'_> {
+        let mut state = self.pins.state.lock();
+        state.pauses += 1;
+        self.pins.changed.wait_while(&mut state, |state| !state.condemned.is_empty());
+        Pause(self)
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.pins.state.lock();
+        let PinState { pauses, spared, released, counts, .. } = &mut *state;
+        *pauses -= 1;
+        released.extend(spared.extract_if(.., |hash| !counts.contains_key(hash)));
+        drop(state);
+        self.0.queue.wake();
     }
 }
 

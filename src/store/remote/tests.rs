@@ -1,11 +1,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::model::keeping::KeepingChange;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Content, Persist, Record, Store as _};
 
 use super::*;
-use crate::fixture::{Fixture, blob, content, noise, options, write};
-use crate::{Options, decode};
+use crate::fixture::{CLUSTER, Fixture, blob, bytes, content, noise, options, write};
+use crate::{Needed, Options, Restoration, decode};
 
 /// Large enough for a tree.
 const SIZE: usize = 1_100_000;
@@ -118,6 +119,19 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
     scene.offloader.recall(scene.name(), range.end).await.unwrap();
     scene.remote.is_away.store(true, Ordering::Relaxed);
     assert!(scene.reads() && scene.squeeze().await);
+}
+
+#[tokio::test]
+async fn a_restored_store_keeps_an_offloaded_payload_on_its_own_disk() {
+    let (scene, dir, mut dump) = (Scene::only_offloaded().await, tempfile::tempdir().unwrap(), Vec::new());
+    let (snapshot, needed) = scene.fixture.store.snapshot(OwnerId::FOUNDER, |_| false).unwrap();
+    assert!(matches!(needed[..], [Needed { is_here: true, .. }]) && scene.reads());
+    snapshot.dump(&mut dump).unwrap();
+    let [piece, data] = ["piece", "data"].map(|name| dir.path().join(name));
+    std::fs::write(&piece, &scene.bytes).unwrap();
+    let source = |_| std::fs::File::open(&piece).map(Some);
+    let store = Restoration::of_dump(&data, CLUSTER, [9; 32], &dump[..], &source, false).unwrap().0.finish(true).unwrap();
+    assert!(store.usage().remote.is_none() && bytes(&store, scene.hash) == Some(scene.bytes.clone()));
 }
 
 #[tokio::test]

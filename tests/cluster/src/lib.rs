@@ -220,6 +220,12 @@ impl Node {
         self.restart();
     }
 
+    /// Declares its folder a restored copy, after it has ended.
+    pub fn restore_in_place(&self) {
+        let output = node_command().args(["restore", "--in-place", "--data"]).arg(&self.data).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// The path of its folder as the process sees it: the folder may be a disk of its own.
     pub fn folder(&self) -> PathBuf {
         let within = self.data.strip_prefix("/").unwrap();

@@ -122,7 +122,7 @@ enum What {
         #[arg(long, default_value_t = 16)]
         clients: usize,
     },
-    /// A node put back from an old copy of its folder, with and without --restored.
+    /// A node put back from an old copy of its folder, with and without `restore --in-place`.
     Restored,
     /// Messages at five nodes, of which two die and come back and one is cut off; then a check of the five histories.
     /// Needs root.

@@ -62,7 +62,8 @@ fn a_node_on_all_interfaces_joins_by_a_host_name_and_asks_again_after_a_restore(
     eventually("it has joined", || has_met(&node) && alive(&founder) == 2);
     let old_id = node.id().to_owned();
     node.server.terminate();
-    node.restart_with(&["--join", &url, "--restored"]);
+    node.restore_in_place();
+    node.restart();
     eventually("it has joined with its new key", || node.id() != old_id && has_met(&node));
 }
 

@@ -50,6 +50,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("options", "/blobs/{id}/{name}"),
     ("options", "/{bucket}/{key}"),
     ("patch", "/-/buckets/{bucket}"),
+    ("post", "/-/backup"),
     ("post", "/blobs"),
     ("post", "/invitations"),
     ("post", "/key/backup"),

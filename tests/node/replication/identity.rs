@@ -148,8 +148,9 @@ fn two_copies_that_meet_nobody_but_a_bootstrap_node_find_out_too() {
     assert_ne!(id(&node), id(&copied));
 }
 
-/// Puts the folder of one of three nodes back to an earlier state, and starts the node with these flags as well.
-fn put_back(flags: &[&str]) {
+/// Puts the folder of one of three nodes back to an earlier state, and starts the node. With `is_declared`, runs
+/// `restore --in-place` before.
+fn put_back(is_declared: bool) {
     let mut network = voters();
     let bytes = noise(200_000, 7);
     let replaced = network.nodes[2].upload("replaced.txt", b"before");
@@ -178,8 +179,10 @@ fn put_back(flags: &[&str]) {
     node.server.kill();
     std::fs::remove_dir_all(&node.data).unwrap();
     copy(&backup, &node.data);
-    let flags: Vec<&str> = ["--bootstrap", &network.bootstrap.url].into_iter().chain(flags.iter().copied()).collect();
-    node.restart_with(&flags);
+    if is_declared {
+        node.restore_in_place();
+    }
+    node.restart_with(&["--bootstrap", &network.bootstrap.url]);
     // The node may not have noticed yet that its folder was put back.
     say(&node, "since then", "");
 
@@ -197,8 +200,7 @@ fn put_back(flags: &[&str]) {
             eventually("the new write is everywhere", || node.get(path).body == b"since then" && versions(node, path) == 1);
         }
     }
-    let unsupervised = !flags.contains(&"--restored");
-    assert_eq!(keys_taken(&node), u64::from(unsupervised));
+    assert_eq!(keys_taken(&node), u64::from(!is_declared));
     for node in all(&network, &node) {
         assert_eq!([&deleted, &elsewhere].map(|path| node.get(path).status), [410, 410]);
     }
@@ -206,12 +208,12 @@ fn put_back(flags: &[&str]) {
 
 #[test]
 fn a_folder_put_back_without_a_word_is_noticed_by_the_node_itself() {
-    put_back(&[]);
+    put_back(false);
 }
 
 #[test]
-fn a_folder_put_back_with_restored_has_a_new_key_from_the_start() {
-    put_back(&["--restored"]);
+fn a_folder_that_is_restored_in_place_has_a_new_key_from_the_start() {
+    put_back(true);
 }
 
 #[test]

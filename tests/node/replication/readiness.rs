@@ -74,7 +74,8 @@ fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
     assert_refused(&expelled);
     // This node knows the members, but they do not know its new key.
     restored.server.kill();
-    restored.restart_with(&["--restored"]);
+    restored.restore_in_place();
+    restored.restart_with(&[]);
     assert_refused(&restored);
     eventually("the founder is ready", || is_ready(&founder));
     founder.upload("a.txt", b"a");

@@ -145,7 +145,8 @@ fn a_lone_node_that_is_restored_goes_on_without_a_command() {
     write(&node, "/app/key", b"before");
     let old = history(&node);
     assert!(node.server.terminate().success());
-    node.restart_with(&["--closed", "--restored"]);
+    node.restore_in_place();
+    node.restart();
     eventually("it reads", || node.read("/app/key").body == b"before");
     assert_eq!(node.write("/app/key", b"after").status, 200);
     assert_eq!(node.read("/app/key").text(), "after");

@@ -175,7 +175,8 @@ fn a_node_put_back_from_a_backup_takes_a_new_key_and_keeps_its_blobs() {
     let mut node = Node::alone();
     let path = node.upload("a.txt", b"a");
     assert!(node.server.terminate().success());
-    let restored = Node::start_in(&node.data, &["--no-bootstrap", "--restored"]);
+    node.restore_in_place();
+    let restored = Node::start_in(&node.data, &["--no-bootstrap"]);
     assert_ne!(restored.id(), node.id());
     assert_eq!(restored.get(&path).body, b"a");
 }

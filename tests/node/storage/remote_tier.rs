@@ -4,6 +4,8 @@ use std::path::Path;
 
 use gossip_cdn_cluster::{Node, Start, eventually, node_command, noise, refusal};
 
+use super::backup::{back_up, restore};
+
 const PREFIX: &str = "s3://tier/one";
 
 fn start(store: &Node, flags: &[&str]) -> Start {
@@ -54,6 +56,21 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
     node.delete(&first);
     store.restart();
     eventually("the object is deleted", || store.status()["payload_bytes"].as_u64().unwrap() < 1_000_000);
+}
+
+#[test]
+fn a_backup_has_what_is_only_in_the_object_store_and_is_restored_without_it() {
+    let (store, folder) = (Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]), tempfile::tempdir().unwrap());
+    let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
+    let node = Node::start_with(start(&store, &["--payloads", PREFIX, "--space", "2MB"]));
+    // The first has to make way for the second.
+    let contents = [noise(1_500_000, 1), noise(1_500_000, 3)];
+    let paths = contents.each_ref().map(|bytes| node.upload("large", bytes));
+    back_up(&node, &backup, &["--local"]).expect(0);
+    drop((node, store));
+    restore(&backup, &data).expect(0);
+    let restored = Node::start_in(&data, &["--no-bootstrap"]);
+    assert!(paths.map(|path| restored.get(&path).body) == contents);
 }
 
 #[test]

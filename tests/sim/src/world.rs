@@ -158,7 +158,7 @@ pub struct World {
     founders: BTreeSet<usize>,
     /// The most voters.
     max_voters: usize,
-    /// Nodes start without `--restored` on disks that were put back or copied, so the message history promises nothing.
+    /// Nodes start without `restore` on disks that were put back or copied, so the message history promises nothing.
     careless: bool,
     /// The disk of a voter was put back.
     voter_lost: bool,

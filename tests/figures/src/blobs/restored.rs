@@ -55,9 +55,10 @@ fn put_back(told: bool, report: &mut Report) -> Result<(), Broken> {
     network.nodes[0].server.kill();
     std::fs::remove_dir_all(&data)?;
     copy(&copies.path().join("data"), data.parent().unwrap_or(&data))?;
-    let mut flags = vec!["--bootstrap", &network.bootstrap.url];
-    flags.extend(told.then_some("--restored"));
-    network.nodes[0].restart_with(&flags);
+    if told {
+        network.nodes[0].restore_in_place();
+    }
+    network.nodes[0].restart_with(&["--bootstrap", &network.bootstrap.url]);
     let start = Instant::now();
     // The writes start at once, before the node can have heard from others. Writes that it refuses while it takes a new
     // key were not acknowledged.
@@ -67,7 +68,7 @@ fn put_back(told: bool, report: &mut Report) -> Result<(), Broken> {
             expected.insert(path, Some(bytes(number, SIZE)));
         }
     }
-    let how = if told { "with --restored" } else { "without --restored" };
+    let how = if told { "with `restore`" } else { "without `restore`" };
     if !told {
         let notices = wait("it takes a new key", NOTICE, || {
             // The node may not answer while it takes a new key.
@@ -76,7 +77,7 @@ fn put_back(told: bool, report: &mut Report) -> Result<(), Broken> {
         });
         go_on()?;
         let figure = notices.map_or_else(|broken| broken.to_string(), |_| Amount::Time(start.elapsed()).to_string());
-        report.note("put back without --restored, it takes a new key by itself", &figure);
+        report.note("put back without `restore`, it takes a new key by itself", &figure);
     }
     let mut clients = connect()?;
     wait("all agree", PATIENCE, || settled(&mut clients))?;

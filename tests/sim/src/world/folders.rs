@@ -14,7 +14,7 @@ use crate::plant::Plant;
 /// How a node begins on a disk that was copied or put back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Again {
-    /// With `--restored`: it takes another key before anything else.
+    /// After `restore`: it takes another key before anything else.
     Restored,
     /// As if nothing had happened: it finds out by itself.
     Unawares,

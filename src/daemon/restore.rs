@@ -1,0 +1,197 @@
+//! The `restore` command: prepares a data folder from a backup, or from a copy of a data folder.
+//!
+//! 1. The restored node has a new key and a new id. So it cannot break a promise that the old node made as a voter, and
+//!    the old node may even keep running.
+//! 2. A node that was alone leaves its history behind, because only its old id could vote there. It founds a new one
+//!    at its start. If its network has grown since the backup, that history yields to the network's.
+//! 3. No node starts in a folder whose restore has not ended ([`marker`]). The command can then be repeated.
+//! 4. The backup is only read.
+
+pub(crate) mod marker;
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, BufReader, Seek as _};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use gossip_cdn_protocol::history::disk::HistoryStore as _;
+use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
+use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, piece_path};
+use gossip_cdn_server::admin_key::AdminKey;
+use gossip_cdn_server::clock;
+use gossip_cdn_service::auth::LinkAliases;
+use gossip_cdn_store::{Imported, OpenError, Restoration, Snapshot, Store};
+
+use self::marker::Marker;
+use crate::archive;
+
+/// Arguments of `restore`.
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// Folder that `gossip-cdn backup` has written
+    #[arg(value_name = "BACKUP", required_unless_present = "in_place")]
+    backup: Option<PathBuf>,
+    /// Data folder of the restored node; it must be new or empty
+    #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA")]
+    data: PathBuf,
+    /// Restore only the contents that the node itself stored, and not those that the backup has from other nodes
+    #[arg(long, conflicts_with = "in_place")]
+    local: bool,
+    /// Use no backup, because the data folder already holds a copy of a node's folder, such as a disk snapshot
+    #[arg(long, conflicts_with = "backup")]
+    in_place: bool,
+}
+
+/// Why a restore has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The arguments name the wrong folders. Nothing was changed.
+    #[error("{0}")]
+    Usage(String),
+    /// The backup cannot be read.
+    #[error("cannot read the backup in {}: {}", .0.display(), .1)]
+    Backup(PathBuf, io::Error),
+    /// The data folder cannot be used.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The restored database cannot be read.
+    #[error("cannot read the restored database: {0}")]
+    Store(#[from] StoreError),
+    /// A file in the data folder cannot be written.
+    #[error("cannot write to the data folder: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// The result of a restore.
+#[derive(Debug)]
+pub struct Restored {
+    /// What was restored, and what to do next; one note for each line.
+    pub notes: Vec<String>,
+    /// Whether the backup was damaged. The folder can be used all the same.
+    pub is_damaged: bool,
+}
+
+/// Prepares the data folder. Blocks.
+pub fn restore(RestoreArgs { backup, data, local, .. }: RestoreArgs) -> Result<Restored, RestoreError> {
+    if is_backup(&data) {
+        return Err(RestoreError::Usage(format!("{} is a backup; choose a new folder with --data", data.display())));
+    }
+    let (restoration, old_id, mut notes, damaged) = match backup {
+        Some(backup) => {
+            let (restoration, Manifest { node, name, time, .. }, imported) = import(&backup, &data, local)?;
+            (restoration, node, vec![format!("read the backup of {name} (node {node}) from {time}")], imported.damaged)
+        }
+        None if Store::is_new(&data) => return Err(RestoreError::Usage(format!("{} is not a data folder", data.display()))),
+        None if Marker::read(&data)?.is_some_and(|marker| marker.predecessors.is_empty()) => {
+            return Err(RestoreError::Usage(format!("{} has an unfinished restore of a backup; repeat that one", data.display())));
+        }
+        None => {
+            let restoration = Restoration::of_copy(&data, clock::entropy()?)?;
+            let old_id = restoration.store().identity().id;
+            (restoration, old_id, Vec::new(), 0)
+        }
+    };
+    let store = renew(restoration, old_id, &data)?;
+    notes.push(format!(
+        "restored {} files and buckets into {}, as the new node {}",
+        store.usage().live_blobs,
+        data.display(),
+        store.identity().id
+    ));
+    if damaged > 0 {
+        notes.push(format!(
+            "the contents of {damaged} files are damaged or missing in the backup. The node will fetch them from other nodes if it can; \
+             `gossip-cdn ls --lost` will list the rest"
+        ));
+    }
+    notes.extend(next_steps(&store)?.into_iter().map(str::to_owned));
+    Ok(Restored { notes, is_damaged: damaged > 0 })
+}
+
+/// Whether `gossip-cdn backup` has written that folder.
+pub(crate) fn is_backup(dir: &Path) -> bool {
+    dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
+}
+
+fn import(backup: &Path, data: &Path, is_local: bool) -> Result<(Restoration, Manifest, Imported), RestoreError> {
+    let unreadable = |error| RestoreError::Backup(backup.to_owned(), error);
+    let _lock = lock(backup)?;
+    let manifest = read_manifest(backup)?;
+    let dump = open_dump(backup, &manifest).map_err(unreadable)?;
+    Marker::begin(data)?;
+    let source = |hash| match File::open(piece_path(backup, hash)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some).map_err(|error| io::Error::other(unreadable(error))),
+    };
+    let (restoration, imported) =
+        Restoration::of_dump(data, &manifest.cluster, clock::entropy()?, BufReader::new(dump), &source, is_local)?;
+    LinkAliases::import(data, &manifest.link_aliases)?;
+    Ok((restoration, manifest, imported))
+}
+
+/// Keeps `gossip-cdn backup` from changing the folder. Read-only media may not support locks, and need none.
+fn lock(backup: &Path) -> Result<Option<File>, RestoreError> {
+    let file = File::open(backup.join(LOCK)).ok();
+    if matches!(file.as_ref().map(File::try_lock_shared), Some(Err(TryLockError::WouldBlock))) {
+        return Err(RestoreError::Usage(format!("a backup is being written to {}; wait until it has ended", backup.display())));
+    }
+    Ok(file)
+}
+
+fn read_manifest(backup: &Path) -> Result<Manifest, RestoreError> {
+    let found = Manifest::parse(fs::read(backup.join(MANIFEST))).map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
+    let why = match found {
+        Some(manifest) if manifest.format == Snapshot::FORMAT => return Ok(manifest),
+        Some(Manifest { release, .. }) => format!("was written by release {release}, whose format differs; restore it with that release"),
+        None if is_backup(backup) => "has no complete backup, because its first run was interrupted".to_owned(),
+        None if Store::is_new(backup) => "is not a backup".to_owned(),
+        None => "is a data folder; copy it to where the node will run, and use `gossip-cdn restore --in-place --data DIR`".to_owned(),
+    };
+    Err(RestoreError::Usage(format!("{} {why}", backup.display())))
+}
+
+/// Opens the dump of the database, and verifies it.
+fn open_dump(backup: &Path, manifest: &Manifest) -> io::Result<File> {
+    let mut dump = File::open(piece_path(backup, manifest.database))?;
+    if blake3::Hasher::new().update_reader(&dump)?.finalize() != manifest.database.0 {
+        return Err(io::Error::other("its copy of the database is corrupt; use another backup"));
+    }
+    dump.rewind().map(|()| dump)
+}
+
+/// Makes the folder that of a new node, which may start.
+fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store, RestoreError> {
+    let (store, mut marker) = (restoration.store(), Marker::read(data)?.unwrap_or_default());
+    let history_to_leave = if is_alone(store)? { store.remembered()?.founding } else { None };
+    marker.predecessors.push(old_id);
+    (marker.founds, marker.is_complete) = (marker.founds || history_to_leave.is_some(), false);
+    marker.write(data)?;
+    if let Some(founding) = history_to_leave {
+        archive::save_missing(store, data)?;
+        archive::save(store, data, founding)?;
+    }
+    let store = restoration.finish(history_to_leave.is_none())?;
+    if store.identity().node_credentials.is_some() {
+        AdminKey::load_or_create(data, store.identity().id)?;
+        LinkAliases::inherit(data)?;
+    }
+    Marker { is_complete: true, ..marker }.write(data)?;
+    Ok(store)
+}
+
+fn is_alone(store: &Store) -> Result<bool, StoreError> {
+    Ok(store.members()?.iter().all(|member| member.state == MemberState::Forgotten))
+}
+
+fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
+    let identity = store.identity();
+    let start = if identity.node_credentials.is_none() || identity.is_admitted() {
+        "start the node on that folder, with its usual settings"
+    } else {
+        "start the node on that folder. It has to be admitted again: pass --join with owner.key or a new invitation from `gossip-cdn \
+         invite`. A node that joins by URL with the root key needs only its usual settings"
+    };
+    let recover = "it serves clients once it has caught up with a majority of the voters. If half of them or more are lost, start all \
+                   restored nodes, and then run `gossip-cdn recover --yes` at one";
+    Ok(if is_alone(store)? { vec![start] } else { vec![start, recover] })
+}

@@ -1,0 +1,64 @@
+//! `POST /-/backup`, which streams a backup of the running node.
+//!
+//! A backup has the secrets of all issued keys, and the owner key if the node has it. So it needs the same credential
+//! as the download of the owner key. The backup of an open node has no secrets.
+
+use actix_web::web::{Data, Payload, Query};
+use actix_web::{HttpRequest, HttpResponse, post};
+use futures_util::StreamExt as _;
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_server::body::Body;
+use gossip_cdn_service::backup::BackupRequest;
+use gossip_cdn_service::{Error, Service};
+use serde::Deserialize;
+
+use crate::auth::may::{MayAdmin, OwnerKeyExport};
+use crate::errors::HttpError;
+use crate::{NO_STORE, body};
+
+/// Most pieces that a client may say it has. Their hashes take 1 GiB, and only one backup runs at a time.
+const MAX_SAVED: usize = 32 << 20;
+
+/// What to include.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct BackupQuery {
+    /// Set to `true` to leave out the contents that only other nodes have.
+    #[serde(default)]
+    local: bool,
+}
+
+/// Streams a consistent backup of this node, for `gossip-cdn backup`. On a locked node, only the admin key may do this.
+#[utoipa::path(tag = "node", params(BackupQuery),
+    request_body(content_type = "application/octet-stream", description = "The hashes of the pieces that the client has, 32 bytes each"),
+    responses(
+    (status = 200, description = "The frames of the backup; it is complete only if the last one says so", content_type = "application/octet-stream"),
+    (status = 503, description = "Another backup of this node is under way", content_type = "application/problem+json")))]
+#[post("/-/backup")]
+pub(crate) async fn backup(
+    _may: MayAdmin<OwnerKeyExport>,
+    request: HttpRequest,
+    payload: Payload,
+    query: Query<BackupQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let turn = service.backup_turn()?;
+    let saved = read_hashes(Body::new(&request, payload, service.settings.client_timeout), &service).await?;
+    let frames = service.into_inner().backup(turn, BackupRequest { saved, is_local: query.local });
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).content_type("application/octet-stream").streaming(frames.map(|frame| frame.encode())))
+}
+
+async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHash>, Error> {
+    let invalid = || Error::Invalid("bad-hashes", format!("The body must consist of at most {MAX_SAVED} hashes of 32 bytes."));
+    let (mut hashes, mut rest) = (Vec::new(), Vec::new());
+    while let Some(chunk) = body.next().await {
+        rest.extend_from_slice(&chunk.map_err(|error| body::cut(error, service.settings.client_timeout))?);
+        let (whole, part) = rest.as_chunks();
+        hashes.extend(whole.iter().copied().map(ContentHash));
+        rest = part.to_vec();
+        if hashes.len() > MAX_SAVED {
+            return Err(invalid());
+        }
+    }
+    if rest.is_empty() { Ok(hashes) } else { Err(invalid()) }
+}

@@ -1,0 +1,143 @@
+//! The format of a backup: the stream that a node sends, and the folder in which the command line stores it.
+//!
+//! A backup consists of *pieces*, which are named by their hashes, and a manifest. Each payload is a piece, and so is
+//! the dump of the node's database.
+//!
+//! ```text
+//! DIR/backup.lock       marks the folder as a backup; locked while the backup is written or restored
+//! DIR/backup.json       the manifest of the last complete run
+//! DIR/pieces/ab/<hash>  the pieces, by the first byte of their hash; they never change
+//! DIR/tmp/              pieces that are not durable yet
+//! ```
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use gossip_cdn_protocol::{ContentHash, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// The name of the file that marks a folder as a backup.
+pub const LOCK: &str = "backup.lock";
+/// The name of the manifest's file.
+pub const MANIFEST: &str = "backup.json";
+/// The name of the folder of pieces.
+pub const PIECES: &str = "pieces";
+/// Most bytes in a [`Frame::Data`].
+pub const MAX_DATA: usize = 1 << 20;
+/// Most hashes in a [`Frame::Keep`].
+pub const MAX_KEPT: usize = 4096;
+
+/// A frame begins with its kind (1 byte) and the length of its content (4 bytes, big-endian).
+const HEAD: usize = 5;
+const RAW: u8 = 0;
+const JSON: u8 = 1;
+
+/// Describes a complete backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The format of the node's data folder, which is also that of the dump.
+    pub format: u32,
+    /// The release that the node ran.
+    pub release: String,
+    /// The node's id.
+    pub node: NodeId,
+    /// The node's name.
+    pub name: String,
+    /// The node's cluster.
+    pub cluster: String,
+    /// The moment that the backup shows, in the format of RFC 3339.
+    pub time: String,
+    /// Whether the node had every ordered write that was acknowledged before the backup began.
+    pub is_current: bool,
+    /// The piece that holds the dump of the database.
+    pub database: ContentHash,
+    /// The number of blobs, objects and bucket settings.
+    pub files: u64,
+    /// The number of payloads that were not asked for, because only other nodes have them.
+    pub skipped: u64,
+    /// The number of payloads that could not be read.
+    pub unreadable: u64,
+    /// The file that tells which shared links belong to the admin key and the root key.
+    pub link_aliases: String,
+}
+
+impl Manifest {
+    /// Parses the result of reading the manifest's file; `None` if there is no such file.
+    pub fn parse(file: io::Result<Vec<u8>>) -> io::Result<Option<Self>> {
+        match file {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            file => Ok(Some(serde_json::from_slice(&file?)?)),
+        }
+    }
+}
+
+/// The path of a piece of the backup in `dir`.
+pub fn piece_path(dir: &Path, hash: ContentHash) -> PathBuf {
+    dir.join(PIECES).join(format!("{:02x}", hash.0[0])).join(hash.to_string())
+}
+
+/// A unit of the response to `POST /-/backup`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Frame {
+    /// The data since the last piece is a piece with this hash.
+    Piece(ContentHash),
+    /// The data since the last piece is void, because the node could not read the rest.
+    Discard,
+    /// The client has these pieces already, and the new backup needs them.
+    Keep(Vec<ContentHash>),
+    /// The backup is complete. Without this frame it is not.
+    End(Box<Manifest>),
+    /// The node gives up, for this reason.
+    Failed(String),
+    /// The next bytes of a piece.
+    #[serde(skip)]
+    Data(Bytes),
+}
+
+impl Frame {
+    /// The frame as it is sent.
+    pub fn encode(&self) -> io::Result<Bytes> {
+        let (kind, content) = if let Self::Data(bytes) = self { (RAW, bytes.clone()) } else { (JSON, serde_json::to_vec(self)?.into()) };
+        let length = u32::try_from(content.len()).map_err(io::Error::other)?;
+        Ok([&[kind][..], &length.to_be_bytes(), &content].concat().into())
+    }
+
+    /// Takes the first frame from `buffer`; `None` if it has not arrived completely.
+    pub fn decode(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
+        let Some(&[kind, a, b, c, d]) = buffer.first_chunk::<HEAD>() else { return Ok(None) };
+        let length = u32::from_be_bytes([a, b, c, d]) as usize;
+        if length > MAX_DATA || ![RAW, JSON].contains(&kind) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame has an invalid header"));
+        }
+        if buffer.len() < HEAD + length {
+            return Ok(None);
+        }
+        buffer.advance(HEAD);
+        let content = buffer.split_to(length).freeze();
+        Ok(Some(if kind == RAW { Self::Data(content) } else { serde_json::from_slice(&content)? }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_of_the_greatest_size_survive_arriving_in_parts() {
+        let frames = [Frame::Data(vec![7; MAX_DATA].into()), Frame::Discard, Frame::Keep(vec![ContentHash([255; 32]); MAX_KEPT])];
+        let sent: Vec<u8> = frames.iter().flat_map(|frame| frame.encode().unwrap()).collect();
+        let (mut buffer, mut received) = (BytesMut::new(), Vec::new());
+        for part in sent.chunks(3) {
+            buffer.extend_from_slice(part);
+            received.extend(Frame::decode(&mut buffer).unwrap());
+        }
+        assert!(received == frames && buffer.is_empty());
+    }
+
+    #[test]
+    fn another_kind_of_response_is_refused_at_its_first_bytes() {
+        assert!(Frame::decode(&mut BytesMut::from("<html")).is_err());
+    }
+}

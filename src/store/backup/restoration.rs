@@ -1,0 +1,231 @@
+//! Prepares the data folder of a restored node, while no node runs in it.
+//!
+//! 1. Every payload from a backup is checked against its hash. One that is absent or corrupt becomes missing, so the
+//!    node fetches it from another node if it can.
+//! 2. A restored folder has a new key. Its votes and its sequence numbers belong to the old one, so it does not matter
+//!    that they are out of date.
+//!
+//! A crash leaves an incomplete folder. The caller keeps nodes from starting in it, and may repeat all steps.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufRead, BufWriter, Read, Write as _};
+use std::path::Path;
+
+use bytes::Bytes;
+use gossip_cdn_protocol::{ContentHash, Member};
+use redb::{Durability, Error, ReadableDatabase as _};
+use tokio::sync::mpsc;
+
+use super::{missing, predecessor, present};
+use crate::database::Database;
+use crate::folder::faults::Faults;
+use crate::folder::{self, Folder, at};
+use crate::payloads::damage::{Evidence, Noted};
+use crate::payloads::tree::{TREELESS_MAX, TreeHasher};
+use crate::view::{Memtables, View};
+use crate::writer::committer::Committer;
+use crate::writer::queue::{PayloadRow, Request};
+use crate::{INLINE_MAX, OpenError, Options, Pin, Store, opening, tables, unless_damaged};
+
+/// Memory for the database's pages, in bytes.
+const CACHE: usize = 64 << 20;
+/// Most payloads in one commit. With the largest small payloads, they fit into half of the journal.
+const PAYLOADS_AT_ONCE: usize = 64;
+/// Most rows of a dump that are inserted at once.
+const ROWS_AT_ONCE: usize = 256;
+
+/// Opens a payload of a backup; `None` if the backup does not have it.
+type Source<'a> = &'a dyn Fn(ContentHash) -> io::Result<Option<File>>;
+
+/// A data folder that is being restored. It is locked until this value is dropped.
+pub struct Restoration {
+    store: Store,
+    committer: Committer,
+    _requests: mpsc::Receiver<Request>,
+    fresh_key: [u8; 32],
+    /// The entry of the old identity, unless the folder has it already.
+    predecessor: Option<Member>,
+}
+
+/// What became of the payloads of a backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Imported {
+    /// Those that are in the data folder now.
+    pub payloads: u64,
+    /// Those whose copy in the backup is corrupt, or is absent although the node had them.
+    pub damaged: u64,
+}
+
+impl Restoration {
+    /// Begins with a folder that is a copy of a data folder. `fresh_key` comes from a secure random source.
+    pub fn of_copy(dir: &Path, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
+        let mut restoration = Self::open(dir, &folder::cluster_of(dir)?, fresh_key)?;
+        let Store { shared } = &restoration.store;
+        restoration.predecessor = in_database(dir, || predecessor(&shared.view()?, &restoration.store.identity()))?;
+        Ok(restoration)
+    }
+
+    /// Begins with a dump, whose hash the caller has checked, and copies its payloads. With `is_local`, it leaves out
+    /// those that the old node did not have. Any database in the folder is replaced.
+    pub fn of_dump(
+        dir: &Path,
+        cluster: &str,
+        fresh_key: [u8; 32],
+        dump: impl BufRead,
+        source: Source<'_>,
+        is_local: bool,
+    ) -> Result<(Self, Imported), OpenError> {
+        let folder = Folder::claim(dir, cluster, Faults::default())?;
+        let listed = in_database(dir, || load(&folder, fresh_key, dump, is_local))?;
+        let (mut imported, mut for_database) = (Imported::default(), Vec::new());
+        for (hash, size, was_here) in listed {
+            if size <= INLINE_MAX as u64 {
+                for_database.push((hash, size, was_here));
+                continue;
+            }
+            let is_intact = at(dir, source(hash).and_then(|file| file.map(|file| copy_file(&folder, hash, size, file)).transpose()))?;
+            if imported.count(is_intact, was_here) && !was_here {
+                for_database.push((hash, size, was_here));
+            }
+        }
+        at(dir, folder.publish_database())?;
+        drop(folder);
+        // The opening notices the files that are absent.
+        let mut restoration = Self::open(dir, cluster, fresh_key)?;
+        for payloads in for_database.chunks(PAYLOADS_AT_ONCE) {
+            in_database(dir, || restoration.commit(payloads, source, &mut imported))?;
+        }
+        Ok((restoration, imported))
+    }
+
+    fn open(dir: &Path, cluster: &str, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
+        let options = Options { cache_bytes: CACHE, ..Options::small(cluster, fresh_key) };
+        let (shared, _requests, committer) = opening::open(dir, options, Faults::default())?;
+        Ok(Self { store: Store { shared }, committer, _requests, fresh_key, predecessor: None })
+    }
+
+    /// Stores small payloads, and the rows of large ones whose files are in place.
+    fn commit(&mut self, payloads: &[(ContentHash, u64, bool)], source: Source<'_>, imported: &mut Imported) -> Result<(), Error> {
+        let (mut batch, mut lost) = (Vec::new(), Noted::new());
+        for &(hash, size, was_here) in payloads {
+            let inline = if size <= INLINE_MAX as u64 { source(hash)?.map(read_small).transpose()? } else { None };
+            let is_intact = inline.as_ref().map(|bytes| ContentHash::of(bytes) == hash);
+            if size > INLINE_MAX as u64 || imported.count(is_intact, was_here) {
+                let size = inline.as_ref().map_or(size, |bytes| bytes.len() as u64);
+                let row = PayloadRow { hash, size, inline, is_cache: false, _pin: Pin::new(&self.store.shared, hash) };
+                batch.push(Request::Payload(row, None));
+            } else {
+                lost.insert(hash, Evidence::Inline);
+            }
+        }
+        self.committer.write(batch, BTreeSet::new(), &lost);
+        self.committer.error.clone().map_or(Ok(()), |error| Err(io::Error::other(error).into()))
+    }
+
+    /// The store, for reading. Do not keep a clone of it.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Gives the folder its new key, and opens it again. Unless `keeps_history`, the node no longer belongs to any
+    /// message history, and has never left one.
+    pub fn finish(self, keeps_history: bool) -> Result<Store, OpenError> {
+        let Self { store, mut committer, _requests, fresh_key, predecessor } = self;
+        let (dir, options) = (store.shared.folder.dir.clone(), store.shared.options.clone());
+        in_database(&dir, || {
+            committer.checkpoint_all()?;
+            let transaction = store.shared.database.begin_write()?;
+            {
+                let mut meta = transaction.open_table(tables::META.definition)?;
+                meta.insert(tables::SECRET, &fresh_key[..])?;
+                meta.remove(tables::INCARNATION)?;
+            }
+            if let Some(member) = predecessor {
+                let row = tables::to_json(&[], &member)?;
+                transaction.open_table(tables::MEMBERS.definition)?.insert(member.id.0.as_bytes(), row.as_slice())?;
+            }
+            if !keeps_history {
+                crate::history::remove_all(&transaction)?;
+            }
+            Ok(transaction.commit()?)
+        })?;
+        drop((store, committer, _requests));
+        Ok(Store::open(&dir, options)?.0)
+    }
+}
+
+impl Imported {
+    /// Counts a payload; `is_intact` is `None` if the backup does not have it. Returns whether it can be used.
+    fn count(&mut self, is_intact: Option<bool>, was_here: bool) -> bool {
+        self.payloads += u64::from(is_intact == Some(true));
+        self.damaged += u64::from(is_intact.map_or(was_here, |is_intact| !is_intact));
+        is_intact == Some(true)
+    }
+}
+
+fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<T, OpenError> {
+    unless_damaged(act).map_err(|error| {
+        if let Error::Io(source) = error {
+            return OpenError::Io { path: dir.to_owned(), source };
+        }
+        OpenError::Database { dir: dir.to_owned(), reason: error.to_string() }
+    })
+}
+
+/// Creates a database without a name from a dump. Returns its payloads, each with its size and whether the old node
+/// had it.
+fn load(folder: &Folder, key: [u8; 32], mut dump: impl BufRead, is_local: bool) -> Result<Vec<(ContentHash, u64, bool)>, Error> {
+    folder.remove_database()?;
+    let db = Database::new(CACHE, Faults::default()).open(&folder.temporary_database())?;
+    opening::change(&db, Durability::Immediate, |transaction| {
+        tables::make(transaction)?;
+        while let Some(&table) = dump.fill_buf()?.first() {
+            let mut rows = Vec::new();
+            while rows.len() < ROWS_AT_ONCE && dump.fill_buf()?.first() == Some(&table) {
+                dump.consume(1);
+                rows.push((read_field(&mut dump)?, Some(read_field(&mut dump)?)));
+            }
+            tables::put(table, transaction, &mut rows.into_iter())?;
+        }
+        transaction.open_table(tables::META.definition)?.insert(tables::SECRET, &key[..])?;
+        Ok(())
+    })?;
+    let view: View = Memtables::default().view(|| Ok(db.begin_read()?))?;
+    let own = present(&view)?.map(|row| row.map(|(hash, size)| (hash, size, true)));
+    let others = missing(&view)?.filter(|_| !is_local).map(|row| row.map(|(hash, size)| (hash, size, false)));
+    own.chain(others).collect()
+}
+
+fn read_field(dump: &mut impl Read) -> io::Result<Bytes> {
+    let (mut length, mut field) = ([0; 4], Vec::new());
+    dump.read_exact(&mut length)?;
+    let length = u64::from(u32::from_be_bytes(length));
+    if dump.take(length).read_to_end(&mut field)? as u64 == length { Ok(field.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+}
+
+fn read_small(file: File) -> io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    file.take(INLINE_MAX as u64).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
+}
+
+/// Copies a large payload into the folder, with its tree. Returns false if the file is not that payload.
+fn copy_file(folder: &Folder, hash: ContentHash, size: u64, source: File) -> io::Result<bool> {
+    if source.metadata()?.len() != size {
+        return Ok(false);
+    }
+    let (data, outboard) = (folder.temporary()?, folder.temporary()?);
+    let (mut tree, mut block) = (TreeHasher::new(BufWriter::new(&*outboard.file)), Vec::new());
+    while (&source).take(TREELESS_MAX as u64).read_to_end(&mut block)? > 0 {
+        tree.update(&block)?;
+        (&*data.file).write_all(&block)?;
+        block.clear();
+    }
+    let (found, mut writer) = tree.finish()?;
+    writer.flush()?;
+    if found == hash {
+        folder.place(hash, &data, Some(&outboard).filter(|_| size > TREELESS_MAX as u64))?;
+    }
+    Ok(found == hash)
+}
