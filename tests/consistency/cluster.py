@@ -22,6 +22,11 @@ class Failure(SystemExit):
     """The nodes did not do what they must. Unless it is caught, it ends the run with its message."""
 
 
+def expect(claim, otherwise):
+    if not claim:
+        raise Failure(otherwise)
+
+
 def wait_until(what, probe):
     """Returns the first result of `probe` that is true."""
     deadline = now() + DEADLINE
@@ -56,7 +61,7 @@ class Node:
     credentials = {"GOSSIP_CDN_ROOT_KEY": KEY, "GOSSIP_CDN_ROOT_SECRET": SECRET}
     bearer = f"{KEY}:{SECRET}"
 
-    def __init__(self, number, host, binary, folder, has_fake_clock):
+    def __init__(self, number, host, binary, folder, has_fake_clock=False):
         self.number, self.host, self.binary, self.authority = number, host, binary, f"{host.address}:7701"
         self.data, self.log, self._clock = (folder / f"node{number}{suffix}" for suffix in ("", ".log", ".clock"))
         self.process, self.is_paused = None, False
@@ -114,6 +119,21 @@ class Node:
 
     def status(self):
         return json.loads(self.ask("GET", "/status").body)
+
+    def state_of(self, member):
+        """What this node thinks of the member with that id."""
+        members = json.loads(self.ask("GET", "/members").body)["members"]
+        return next((known["state"] for known in members if known["id"] == member), None)
+
+    def command(self, *words):
+        """Runs the command line as the operator."""
+        line = [self.binary, *words, "--node", f"http://{self.authority}"]
+        return subprocess.run(line, capture_output=True, text=True, env={"HOME": self.data.parent, **self.credentials})
+
+    def output(self, *words):
+        ended = self.command(*words)
+        expect(ended.returncode == 0, f"{words} at node {self.number} exited with {ended.returncode}: {ended.stdout}{ended.stderr}")
+        return ended.stdout
 
     def invite(self):
         return json.loads(self.ask("POST", f"/invitations?nodes=1000&seconds={30 * 86400}").body)["invitation"]

@@ -18,7 +18,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from client import BUCKET, Client, now
-from cluster import Cluster, Failure, argument_parser, wait_until
+from cluster import Cluster, argument_parser, expect, wait_until
 from network import Network
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -29,23 +29,6 @@ LIMIT = 60
 # Small payloads are stored in the database, and large ones as files.
 SIZES = 1000, 100_000, 100_000
 OBJECTS = {f"key{number}": random.randbytes(SIZES[number % len(SIZES)]) for number in range(90)}
-
-
-def expect(claim, otherwise):
-    if not claim:
-        raise Failure(otherwise)
-
-
-def command(node, *words):
-    """Runs the command line as the operator."""
-    line = [node.binary, *words, "--node", f"http://{node.authority}"]
-    return subprocess.run(line, capture_output=True, text=True, env={"HOME": node.data.parent, **node.credentials})
-
-
-def output(node, *words):
-    ended = command(node, *words)
-    expect(ended.returncode == 0, f"{words} at node {node.number} exited with {ended.returncode}: {ended.stderr}")
-    return ended.stdout
 
 
 def query(expression):
@@ -64,7 +47,7 @@ def prometheus(cluster):
     """Sets up Prometheus as deploy/README.md says."""
     folder = cluster.folder / "prometheus"
     shutil.copytree(DEPLOY / "prometheus", folder)
-    key = json.loads(output(cluster.nodes[0], "key", "create", "prometheus", "--may", "metrics", "--json"))
+    key = json.loads(cluster.nodes[0].output("key", "create", "prometheus", "--may", "metrics", "--json"))
     (folder / "gossip-cdn.key").write_text(f"{key['id']}:{key['secret']}\n")
     config, targets = folder / "prometheus.yml", json.dumps([node.authority for node in cluster.nodes])
     config.write_text(re.sub("targets: .*", f"targets: {targets}", config.read_text()))
@@ -87,7 +70,7 @@ def fill(cluster):
     wait_until("Prometheus has scraped every node", lambda: len(query(safe) or []) == len(cluster.nodes))
     expect(not firing(), f"alerts fire in a healthy network: {firing()}")
     for node in cluster.nodes:
-        output(node, "doctor")
+        node.output("doctor")
 
 
 def check_dashboard():
@@ -117,10 +100,10 @@ def check_loss(nodes, since):
         return result
 
     def lost_keys(node):
-        return set(re.findall(f" {BUCKET}/(\\S+)$", output(node, "ls", "--lost"), re.MULTILINE))
+        return set(re.findall(f" {BUCKET}/(\\S+)$", node.output("ls", "--lost"), re.MULTILINE))
 
     def reports_loss(node):
-        ended = command(node, "doctor")
+        ended = node.command("doctor")
         return ended.returncode == 1 and "lost" in ended.stdout.splitlines()[0]
 
     wait("doctor reports lost files and exits with 1 at every node", lambda: all(map(reports_loss, nodes)))
@@ -140,14 +123,9 @@ def destroy_two_of_five(cluster):
     ids = [node.status()["id"] for node in victims]
     for node in victims:
         node.destroy()
-
-    def are_dead():
-        members = json.loads(survivors[0].ask("GET", "/members").body)["members"]
-        return all(member["state"] == "dead" for member in members if member["id"] in ids)
-
-    wait_until("the destroyed nodes are declared dead", are_dead)
+    wait_until("the destroyed nodes are declared dead", lambda: all(survivors[0].state_of(id) == "dead" for id in ids))
     since = now()
-    output(survivors[0], "forget", *ids, "--yes")
+    survivors[0].output("forget", *ids, "--yes")
     check_loss(survivors, since)
 
 
@@ -165,7 +143,7 @@ def main():
     for size, lose in (5, destroy_two_of_five), (1, remove_payload_folder):
         print(lose.__name__.replace("_", " "))
         with Cluster(network.add_hosts(size), binary) as cluster, prometheus(cluster):
-            output(cluster.nodes[0], "settings", f"copies={min(size, 2)}")
+            cluster.nodes[0].output("settings", f"copies={min(size, 2)}")
             fill(cluster)
             check_dashboard()
             lose(cluster)
