@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::client::{Client, collect, explain};
 use super::error::{CommandError, Tally};
-use super::health::Health;
+use super::health;
 use super::screen::{Screen, bytes, printable, table};
 use super::{Connection, Outcome};
 
@@ -92,7 +92,7 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     let reached = reachable(&client, &mut findings).await;
     if reached {
         // This is what an operator wants to know first.
-        findings.splice(..0, data::check(Health::ask(&client).await));
+        findings.splice(..0, data::check(health::ask(screen, &client).await));
         findings.push(ready(&client).await);
         findings.extend(inspect(&client).await);
     }

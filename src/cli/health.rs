@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use gossip_cdn_schema::health::HealthResponse;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -12,27 +13,10 @@ use super::error::CommandError;
 use super::list::rows;
 use super::screen::{Screen, printable};
 
-/// How long to wait for a fresh count.
-const COUNTING: Duration = Duration::from_secs(10);
-
-/// The answer of `/-/health`.
-#[derive(Debug, Deserialize)]
-pub(crate) struct Health {
-    pub(crate) summary: String,
-    /// `None` until the node has finished its first count, and while it is not ready.
-    pub(crate) files: Option<Files>,
-    pub(crate) counted: Option<String>,
-    /// Whether a newer count is still under way.
-    pub(crate) counting: bool,
-}
-
-/// How many files are not safe.
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
-pub(crate) struct Files {
-    pub(crate) under_replicated: u64,
-    pub(crate) unavailable: u64,
-    pub(crate) lost: u64,
-}
+/// How long to wait for a count in silence, and for the end of one that has already found files without a copy.
+const BRIEF_WAIT: Duration = Duration::from_secs(10);
+/// How long to wait for any count.
+const MAX_WAIT: Duration = Duration::from_mins(10);
 
 /// Which files to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,17 +36,24 @@ struct FilePage {
     next: Option<String>,
 }
 
-impl Health {
-    /// Asks for a fresh count. If that takes too long, returns the last one, with `counting` set.
-    pub(crate) async fn ask(client: &Client) -> Result<Self, CommandError> {
-        let deadline = Instant::now() + COUNTING;
-        let mut health: Self = client.json("/-/health?fresh").await?;
-        // The node delays each answer while it counts.
-        while health.counting && Instant::now() < deadline {
-            health = client.json("/-/health").await?;
+/// Asks for a fresh count. If the answer has `counting` set, the count has found files without a copy before its end,
+/// or has taken too long.
+pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthResponse, CommandError> {
+    let (began, mut has_told) = (Instant::now(), false);
+    let mut health: HealthResponse = client.json("/-/health?fresh").await?;
+    while health.counting && began.elapsed() < MAX_WAIT {
+        if began.elapsed() >= BRIEF_WAIT {
+            if health.partial && health.files.is_some_and(|files| files.lost + files.unavailable > 0) {
+                break;
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                screen.note("waiting for the node to count the copies of all files");
+            }
         }
-        Ok(health)
+        // The node delays each answer while it counts.
+        health = client.json("/-/health").await?;
     }
+    Ok(health)
 }
 
 /// Prints the files: as rows, or as JSON with one page per line. Returns their number.

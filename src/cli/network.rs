@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::address::NodeUrl;
 use super::client::Client;
 use super::error::{CommandError, Tally};
-use super::health::{Files, Health};
+use super::health;
 use super::list::delete;
 use super::screen::{Screen, entries, is_watched, printable, table, text_of};
 use super::{Connection, Outcome};
@@ -164,12 +164,9 @@ pub(crate) async fn call(screen: &Screen, client: &Client, other: &NodeUrl) -> O
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     if !arguments.yes {
-        let risk = match Health::ask(&client).await? {
-            Health { files: Some(Files { unavailable: 0, .. }), counting: false, .. } => None,
-            Health { counting: false, summary, .. } => Some(printable(&summary)),
-            Health { .. } => Some("The node is still counting the copies of the files.".to_owned()),
-        };
-        if let Some(risk) = risk {
+        let health = health::ask(screen, &client).await?;
+        if health.counting || health.files.is_none_or(|files| files.unavailable > 0) {
+            let risk = printable(&health.summary);
             return Err(CommandError::Usage(format!(
                 "nothing was changed, because the nodes that are down may have the only copies of some files. {risk} `gossip-cdn ls \
                  --lost` lists them. Start these nodes if you can; if they are gone for good, run this command again with --yes"

@@ -1,12 +1,12 @@
 //! Response types of `/-/health` and `/-/health/files`, which tell whether the files of the network have their copies.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::blobs::BlobResponse;
 
 /// Whether the data of the whole network is safe.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct HealthResponse {
     /// The answer in one sentence.
     pub summary: String,
@@ -14,12 +14,14 @@ pub struct HealthResponse {
     pub files: Option<FileCounts>,
     /// When that count began, in RFC 3339 format.
     pub counted: Option<String>,
-    /// Whether a newer count is under way.
+    /// Whether a count is under way.
     pub counting: bool,
+    /// Whether `files` is from the count under way, which has already found worse than the last one.
+    pub partial: bool,
 }
 
 /// The blobs and objects of the network, by the state of their copies.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FileCounts {
     /// Files that have all their copies.
     pub replicated: u64,
@@ -47,6 +49,11 @@ pub struct AtRiskPage {
 }
 
 impl FileCounts {
+    /// Whether there are more files in the worst state in which the two differ. New files do not count.
+    pub fn is_worse_than(&self, other: &Self) -> bool {
+        (self.lost, self.unavailable, self.under_replicated) > (other.lost, other.unavailable, other.under_replicated)
+    }
+
     /// The counts in one sentence, the worst state first.
     pub fn summary(&self) -> String {
         let total = self.replicated + self.copying + self.under_replicated + self.unavailable + self.lost;
@@ -57,12 +64,13 @@ impl FileCounts {
             (self.copying, "is still being copied", "are still being copied"),
             (self.replicated, "has all its copies", "have all their copies"),
         ];
-        let describe = |(count, one, many): (u64, &str, &str)| format!("{count} {}", if count == 1 { one } else { many });
-        let parts = Vec::from_iter(states.into_iter().filter(|(count, ..)| *count > 0).map(describe));
-        match total {
-            0 => "No files are stored.".to_owned(),
-            2.. if total == self.replicated => format!("All {total} files have all their copies."),
-            _ => format!("Of {total} {}, {}.", if total == 1 { "file" } else { "files" }, parts.join(", ")),
+        let states = Vec::from_iter(states.into_iter().filter(|(count, ..)| *count > 0));
+        let describe = |(count, one, many): &(u64, &str, &str)| format!("{count} {}", if *count == 1 { one } else { many });
+        match states[..] {
+            [] => "No files are stored.".to_owned(),
+            [(1, one, _)] => format!("The only file {one}."),
+            [(_, _, many)] => format!("All {total} files {many}."),
+            _ => format!("Of {total} files, {}.", Vec::from_iter(states.iter().map(describe)).join(", ")),
         }
     }
 }
@@ -76,7 +84,8 @@ mod tests {
         let none = FileCounts::default();
         for (files, summary) in [
             (none, "No files are stored."),
-            (FileCounts { replicated: 1, ..none }, "Of 1 file, 1 has all its copies."),
+            (FileCounts { replicated: 1, ..none }, "The only file has all its copies."),
+            (FileCounts { lost: 2, ..none }, "All 2 files are lost."),
             (FileCounts { replicated: 7, ..none }, "All 7 files have all their copies."),
             (
                 FileCounts { replicated: 7, under_replicated: 2, lost: 1, ..none },

@@ -5,14 +5,17 @@
 //!
 //! 1. A count begins only when a client asks, so an idle network sends nothing for it. One runs at a time.
 //! 2. A result is used for `REST` times as long as it took, unless the members, the settings or this node's damaged
-//!    copies have changed, or a client demands a fresh one.
+//!    copies have changed, or a client demands a fresh one. That demand is ignored if many files were all found safe.
 //! 3. No client waits longer than `MAX_WAIT`.
+//! 4. Bad news does not wait for the end of a count.
 
 mod files;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
 use gossip_cdn_protocol::model::layout::CopyCount;
 use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
 use gossip_cdn_schema::health::FileCounts;
@@ -21,41 +24,70 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-pub use self::files::{CheckedFile, FileChecker, Safety};
+pub use self::files::{CheckedFile, CheckedPage, FileChecker, Safety};
 use crate::Error;
+use crate::readiness::Signs;
 
 /// A client that keeps asking makes this node count for one part in so many of its time.
 const REST: u32 = 100;
 /// How long a client waits for a count under way.
 const MAX_WAIT: Duration = Duration::from_millis(500);
+/// With so many files, a count takes longer than [`MAX_WAIT`].
+const MANY_FILES: u64 = 50_000;
 
 /// What a count depends on, apart from the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Circumstances {
-    /// Each member's state, and whether this node has met it.
-    members: Vec<(NodeId, MemberState, bool)>,
+    /// Each member's state, its incarnation, and whether this node has met it. A member may restart without its files.
+    members: Vec<(NodeId, MemberState, u64, bool)>,
     copies: CopyCount,
     damaged: u64,
     is_outdated: bool,
 }
 
-/// The result of counting the copies of all files.
-#[derive(Debug, Clone)]
+/// The result of counting the copies of the files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HealthReport {
     /// The files in each state.
     pub files: FileCounts,
     /// When the count began.
     pub began: WallTime,
+    /// Whether the count is still under way, and has seen only some of the files.
+    pub is_partial: bool,
+}
+
+#[derive(Debug)]
+struct FinishedCount {
+    report: HealthReport,
     circumstances: Circumstances,
     expires: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Progress {
-    latest: Option<HealthReport>,
+    latest: Option<FinishedCount>,
     is_counting: bool,
+    /// What the count under way has found so far.
+    partial: Option<HealthReport>,
     /// A client wants a count that begins after the one under way.
     is_repeated: bool,
+}
+
+impl Progress {
+    /// Whether the last count can answer a request.
+    fn suffices(&self, circumstances: &Circumstances, must_be_fresh: bool) -> bool {
+        self.latest.as_ref().is_some_and(|FinishedCount { report: HealthReport { files, .. }, circumstances: then, expires }| {
+            let are_many_and_safe = files.replicated >= MANY_FILES && !files.is_worse_than(&FileCounts::default());
+            then == circumstances && Instant::now() < *expires && (!must_be_fresh || are_many_and_safe)
+        })
+    }
+
+    /// The last count, unless the one under way has already found worse.
+    fn report(&self) -> Option<HealthReport> {
+        let latest = self.latest.as_ref().map(|count| count.report);
+        let known = latest.map(|report| report.files).unwrap_or_default();
+        self.partial.filter(|partial| partial.files.is_worse_than(&known)).or(latest)
+    }
 }
 
 /// The health of the network's data, as this node sees it. All workers share it.
@@ -73,24 +105,23 @@ impl DataHealth {
         Self { checker, tasks, progress: Arc::default(), finished: Arc::default() }
     }
 
-    /// The last count, if there is one, and whether a newer one is under way. Begins a count if one is due or if
-    /// `must_be_fresh` is set, and waits a moment for it.
+    /// What is known about the files, and whether a count is under way. Begins a count if one is due, and waits a moment
+    /// for it.
     pub async fn report(&self, must_be_fresh: bool) -> Result<(Option<HealthReport>, bool), Error> {
         let (circumstances, finished) = (self.circumstances().await?, self.finished.notified());
         if self.begin(&circumstances, must_be_fresh) {
             drop(timeout(MAX_WAIT, finished).await);
         }
         let progress = self.progress.lock();
-        Ok((progress.latest.clone(), progress.is_counting))
+        Ok((progress.report(), progress.is_counting))
     }
 
     /// Begins a count if one is due. Returns whether one is under way.
     fn begin(&self, circumstances: &Circumstances, must_be_fresh: bool) -> bool {
         let mut progress = self.progress.lock();
-        let is_valid = |report: &HealthReport| report.circumstances == *circumstances && Instant::now() < report.expires;
         if progress.is_counting {
             progress.is_repeated |= must_be_fresh;
-        } else if must_be_fresh || !progress.latest.as_ref().is_some_and(is_valid) {
+        } else if !progress.suffices(circumstances, must_be_fresh) {
             progress.is_counting = true;
             drop(self.tasks.spawn(self.clone().run()));
         }
@@ -101,20 +132,19 @@ impl DataHealth {
         let mut is_counting = true;
         while is_counting {
             // After a failure the answer is unknown, which is safer than an old one.
-            let report = self.count().await.inspect_err(|error| tracing::debug!(?error, "cannot count the copies of the files")).ok();
+            let latest = self.count().await.inspect_err(|error| tracing::debug!(?error, "cannot count the copies of the files")).ok();
             let mut progress = self.progress.lock();
             is_counting = progress.is_repeated;
-            *progress = Progress { latest: report, is_counting, is_repeated: false };
+            *progress = Progress { latest, is_counting, ..Progress::default() };
         }
         self.finished.notify_waiters();
     }
 
-    async fn count(&self) -> Result<HealthReport, Error> {
+    async fn count(&self) -> Result<FinishedCount, Error> {
         let (circumstances, began, started) = (self.circumstances().await?, (self.checker.wall)(), Instant::now());
-        let (mut files, mut from) = (FileCounts::default(), None);
-        loop {
-            let (page, next) = self.checker.page(from, Safety::Replicated).await?;
-            for file in page {
+        let (mut files, mut pages) = (FileCounts::default(), pin!(self.checker.pages(None, Safety::Replicated)));
+        while let Some(page) = pages.try_next().await? {
+            for file in page.files {
                 *match file.safety {
                     Safety::Replicated => &mut files.replicated,
                     Safety::Copying => &mut files.copying,
@@ -123,22 +153,57 @@ impl DataHealth {
                     Safety::Lost => &mut files.lost,
                 } += 1;
             }
-            if next.is_none() {
-                return Ok(HealthReport { files, began, circumstances, expires: Instant::now() + started.elapsed() * REST });
-            }
-            from = next;
-            // A page of tombstones asks nobody, and would not let the worker's requests run.
-            tokio::task::yield_now().await;
+            self.progress.lock().partial = Some(HealthReport { files, began, is_partial: true });
         }
+        let report = HealthReport { files, began, is_partial: false };
+        Ok(FinishedCount { report, circumstances, expires: Instant::now() + started.elapsed() * REST })
     }
 
     async fn circumstances(&self) -> Result<Circumstances, Error> {
-        let (damaged, is_outdated) = (self.checker.store.usage().damaged, self.checker.why_outdated().await?.is_some());
+        let damaged = self.checker.store.usage().damaged;
         let found = self.checker.driver.look(move |node, _| {
-            let members = node.membership();
-            let members = members.others().map(|(member, _)| (member.id, member.state, members.has_met(member.id))).collect();
-            Circumstances { members, copies: node.settings().copies, damaged, is_outdated }
+            let known = node.membership();
+            let members = known.others().map(|(member, _)| (member.id, member.state, member.incarnation, known.has_met(member.id)));
+            let is_outdated = Signs::why_outdated(node).is_some();
+            Circumstances { members: members.collect(), copies: node.settings().copies, damaged, is_outdated }
         });
         Ok(found.await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn circumstances(damaged: u64) -> Circumstances {
+        Circumstances { members: vec![], copies: "2".parse().unwrap(), damaged, is_outdated: false }
+    }
+
+    fn report(replicated: u64, lost: u64, is_partial: bool) -> HealthReport {
+        HealthReport { files: FileCounts { replicated, lost, ..FileCounts::default() }, began: WallTime(0), is_partial }
+    }
+
+    fn after(report: HealthReport) -> Progress {
+        let expires = Instant::now() + Duration::from_secs(60);
+        Progress { latest: Some(FinishedCount { report, circumstances: circumstances(0), expires }), ..Progress::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_fresh_count_is_spared_only_for_many_safe_files_while_nothing_has_changed() {
+        let many = after(report(MANY_FILES, 0, false));
+        assert!(many.suffices(&circumstances(0), true) && !many.suffices(&circumstances(1), false));
+        for other in [report(MANY_FILES - 1, 0, false), report(MANY_FILES, 1, false)].map(after) {
+            assert!(other.suffices(&circumstances(0), false) && !other.suffices(&circumstances(0), true));
+        }
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert!(!many.suffices(&circumstances(0), false));
+    }
+
+    #[test]
+    fn a_count_under_way_is_reported_as_soon_as_it_has_worse_news() {
+        let (latest, partial) = (report(99, 1, false), |lost| Some(report(5, lost, true)));
+        let reported = |lost| Progress { partial: partial(lost), ..after(latest) }.report();
+        assert_eq!([0, 1, 2].map(reported), [Some(latest), Some(latest), partial(2)]);
+        assert_eq!([0, 1].map(|lost| Progress { partial: partial(lost), ..Progress::default() }.report()), [None, partial(1)]);
     }
 }

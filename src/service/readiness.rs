@@ -54,30 +54,36 @@ impl Signs {
     }
 
     /// Why the records of a node that is past its start may be outdated; `None` if nothing suggests that.
-    pub(crate) fn why_outdated(node: &Node<Store>, now: Now) -> Result<Option<String>, Error> {
-        Ok(Self::of(node, now, STARTUP_WAIT)?.obstacle().map(|(_, why)| why))
+    pub(crate) fn why_outdated(node: &Node<Store>) -> Option<String> {
+        Self::after_start(node).obstacle().map(|(_, why)| why)
     }
 
     fn of(node: &Node<Store>, now: Now, uptime: Duration) -> Result<Self, Error> {
-        let Status { history, live_members, bootstraps, reachability, .. } = node.status(now)?;
+        if uptime >= STARTUP_WAIT {
+            return Ok(Self::after_start(node));
+        }
+        let Status { history, live_members, bootstraps, .. } = node.status(now)?;
         let expects_others = node.network().is_some() || live_members > 1 || bootstraps.values().any(|joined| *joined != Some(false));
+        let awaits_news = if history.founding.is_some() { !history.synchronised } else { expects_others };
+        Ok(Self { is_starting: true, awaits_news, ..Self::after_start(node) })
+    }
+
+    fn after_start(node: &Node<Store>) -> Self {
+        let history = node.history();
         // A node without a history has no log that it could fall behind, and one without peers misses no gossip.
         let drops_records = node.has_other_members() && !node.records().store().has_room(0);
-        Ok(Self {
-            is_starting: uptime < STARTUP_WAIT,
+        Self {
             is_alone: node.is_cut_off(),
             is_pending: node.acceptance() == Acceptance::Pending,
             is_refused: node.acceptance() == Acceptance::Refused,
-            awaits_call: reachability == Reachability::Checking,
-            is_unreachable: reachability == Reachability::Unreachable,
-            is_unconfirmed: false,
-            is_hanging: false,
-            is_full: drops_records || history.founding.is_some() && !history.has_room,
+            awaits_call: node.reachability() == Reachability::Checking,
+            is_unreachable: node.reachability() == Reachability::Unreachable,
+            is_full: drops_records || history.founding().is_some() && history.is_full(),
             is_draining: node.is_draining(),
-            lacks_records: history.lacks_records,
+            lacks_records: history.lacks().is_some(),
             awaits_reconciliation: node.awaits_reconciliation(),
-            awaits_news: if history.founding.is_some() { !history.synchronised } else { expects_others },
-        })
+            ..Self::default()
+        }
     }
 
     /// Why the node cannot serve current data: a code and a sentence.

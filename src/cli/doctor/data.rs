@@ -1,23 +1,20 @@
 //! The first check of `doctor`: whether the files of the whole network have their copies.
 
+use gossip_cdn_schema::health::HealthResponse;
+
 use super::Finding;
 use crate::error::CommandError;
-use crate::health::Health;
 
 const CHECK: &str = "data";
 
 /// `None` if the key may not ask, which a later check reports.
-pub(super) fn check(health: Result<Health, CommandError>) -> Option<Finding> {
-    let Health { summary, files, counted, counting } = match health {
+pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Finding> {
+    let HealthResponse { summary: detail, files, counting, .. } = match health {
         Ok(health) => health,
         Err(CommandError::Denied(_)) => return None,
         Err(error) => return Some(Finding::unknown(CHECK, error.to_string())),
     };
-    let Some(files) = files else { return Some(Finding::unknown(CHECK, format!("{summary} Try again later, or ask another node."))) };
-    let detail = match counted.filter(|_| counting) {
-        Some(counted) => format!("{summary} That was at {counted}; a new count is under way."),
-        None => summary,
-    };
+    let Some(files) = files else { return Some(Finding::unknown(CHECK, format!("{detail} Try again later, or ask another node."))) };
     Some(if files.lost > 0 {
         Finding::fault(CHECK, detail, "`gossip-cdn ls --lost` lists the lost files: upload them again, or delete them")
     } else if files.unavailable > 0 {
@@ -36,22 +33,23 @@ pub(super) fn check(health: Result<Health, CommandError>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_schema::health::FileCounts;
+
     use super::*;
     use crate::doctor::Verdict;
-    use crate::health::Files;
 
     #[test]
     fn an_old_count_is_never_fine_but_its_losses_still_count() {
-        let safe = Files::default();
+        let safe = FileCounts::default();
         for (files, counting, verdict) in [
             (Some(safe), false, Verdict::Fine),
             (Some(safe), true, Verdict::Unknown),
             (None, true, Verdict::Unknown),
-            (Some(Files { under_replicated: 1, ..safe }), false, Verdict::Warning),
-            (Some(Files { unavailable: 1, ..safe }), false, Verdict::Fault),
-            (Some(Files { lost: 1, ..safe }), true, Verdict::Fault),
+            (Some(FileCounts { under_replicated: 1, ..safe }), false, Verdict::Warning),
+            (Some(FileCounts { unavailable: 1, ..safe }), false, Verdict::Fault),
+            (Some(FileCounts { lost: 1, ..safe }), true, Verdict::Fault),
         ] {
-            let health = Health { summary: String::new(), files, counted: None, counting };
+            let health = HealthResponse { summary: String::new(), files, counted: None, counting, partial: false };
             assert_eq!(check(Ok(health)).unwrap().verdict, verdict, "{files:?}, {counting}");
         }
     }

@@ -1,16 +1,18 @@
 //! `GET /-/health`, which tells whether the data of the whole network is safe, and `GET /-/health/files`, which names
 //! the files that are not.
 
+use std::pin::pin;
 use std::sync::atomic::AtomicU64;
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::io::MemberView;
-use gossip_cdn_protocol::{BlobId, MemberState};
+use gossip_cdn_protocol::{BlobId, MemberState, WallTime};
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::health::{AtRiskPage, FileCounts, HealthResponse};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_service::health::{CheckedFile, Safety};
+use gossip_cdn_service::health::{CheckedFile, HealthReport, Safety};
 use gossip_cdn_service::{Error, Service};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -25,15 +27,18 @@ use crate::errors::HttpError;
 use crate::links::origin_of;
 
 /// How many pages of records one request checks.
-const PAGES: usize = 16;
+const PAGES: usize = 64;
 /// A page of files ends when it has at least so many.
 const MAX_LISTED: usize = 1000;
+/// The summary gives the time of a count that is older than so many milliseconds.
+const RECENT: u64 = 60_000;
 
 /// How recent the answer must be.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct HealthQuery {
-    /// Begins a new count. Repeat the request without this parameter until `counting` is false.
+    /// Begins a new count, unless one has lately found 50,000 files or more to be safe, and no member has changed since.
+    /// Repeat the request without this parameter until `counting` is false.
     fresh: Option<String>,
 }
 
@@ -54,13 +59,28 @@ pub(crate) struct AtRiskQuery {
 #[get("/-/health")]
 pub(crate) async fn health(_may: MayRead, query: Query<HealthQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
     let (report, counting) = service.health.report(query.fresh.as_deref().is_some_and(is_set)).await?;
+    let (summary, partial) = (summary(report, counting, (service.wall)()), report.is_some_and(|report| report.is_partial));
     let (files, counted) = report.map(|report| (report.files, rfc3339(report.began))).unzip();
-    let summary = match files {
-        Some(files) => files.summary(),
-        None if counting => "The copies of the files have not been counted yet.".to_owned(),
-        None => "This node is not ready, so it cannot tell whether the files have their copies.".to_owned(),
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, counted, counting, partial }))
+}
+
+fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> String {
+    let Some(HealthReport { files, began, is_partial }) = report else {
+        return match is_counting {
+            true => "The copies of the files have not been counted yet.".to_owned(),
+            false => "This node is not ready, so it cannot tell whether the files have their copies.".to_owned(),
+        };
     };
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HealthResponse { summary, files, counted, counting }))
+    let (files, time) = (files.summary(), rfc3339(began));
+    if is_partial {
+        format!("{files} That covers only the files that have been counted so far.")
+    } else if is_counting {
+        format!("{files} That was at {time}; a new count is under way.")
+    } else if now.0.saturating_sub(began.0) > RECENT {
+        format!("{files} That was at {time}.")
+    } else {
+        files
+    }
 }
 
 /// Lists the blobs and objects that have too few copies, or none.
@@ -83,15 +103,13 @@ pub(crate) async fn at_risk(
         blob
     };
     let mut next = query.after.as_deref().map(str::parse::<BlobId>).transpose()?;
-    let mut unanswered = false;
-    for _ in 0..PAGES {
-        let files;
-        (files, next) = service.health.checker.page(next, least).await?;
-        unanswered |= files.iter().any(|file| file.safety == Safety::Unavailable);
-        blobs.extend(files.into_iter().map(describe));
-        if next.is_none() || blobs.len() >= MAX_LISTED {
-            break;
-        }
+    let (mut pages, mut unanswered) = (pin!(service.health.checker.pages(next, least).take(PAGES)), false);
+    while blobs.len() < MAX_LISTED
+        && let Some(page) = pages.try_next().await?
+    {
+        unanswered |= page.files.iter().any(|file| file.safety == Safety::Unavailable);
+        blobs.extend(page.files.into_iter().map(describe));
+        next = page.next;
     }
     let absent = absent(&service.driver.members().await?);
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AtRiskPage { blobs, absent, unanswered, next: next.map(|blob| blob.to_string()) }))

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use futures_util::{Stream, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey, first_key};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::store::Missing;
@@ -25,6 +26,9 @@ use crate::readiness::Signs;
 const COPYING: Duration = Duration::from_secs(60);
 /// How long to wait before the second count, for the news of an overwrite. A guess: one round of gossip.
 const NEWS: Duration = Duration::from_millis(100);
+/// How many pages are checked at once, so that a count does not take a round trip for each. The other members look up
+/// all their payloads before they answer anything else, which limits this number.
+const PAGES_AT_ONCE: usize = 8;
 
 /// The state of a file's copies, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +60,15 @@ pub struct CheckedFile {
     pub safety: Safety,
 }
 
+/// The files in a range of records.
+#[derive(Debug)]
+pub struct CheckedPage {
+    /// The files.
+    pub files: Vec<CheckedFile>,
+    /// Where the next page begins, if there is one.
+    pub next: Option<BlobId>,
+}
+
 /// Checks the loose blobs, and the objects of one owner.
 #[derive(Clone)]
 pub struct FileChecker {
@@ -66,13 +79,22 @@ pub struct FileChecker {
 }
 
 impl FileChecker {
-    /// Checks a page of records, and returns the files that are in the state `least` or a worse one. The page begins
-    /// at `from`, or at the first record. Also returns where the next page begins, if there is one. Fails with
-    /// [`Error::Busy`] while this node's records may be outdated.
-    pub async fn page(&self, from: Option<BlobId>, least: Safety) -> Result<(Vec<CheckedFile>, Option<BlobId>), Error> {
-        if let Some(why) = self.why_outdated().await? {
-            return Err(Error::Busy(5, format!("{why} It cannot tell which files have their copies; ask another node.")));
-        }
+    /// Checks the records from `from` on, or all of them, and yields the files that are in the state `least` or a worse
+    /// one. Fails with [`Error::Busy`] while this node's records may be outdated.
+    pub fn pages(&self, from: Option<BlobId>, least: Safety) -> impl Stream<Item = Result<CheckedPage, Error>> {
+        let unchecked = stream::try_unfold(Some(from), move |from| async move {
+            let Some(from) = from else { return Ok(None) };
+            // A page of tombstones asks nobody, and would not let the worker's requests run.
+            tokio::task::yield_now().await;
+            let page = self.read(from, least)?;
+            let rest = page.next.map(Some);
+            Ok(Some((page, rest)))
+        });
+        unchecked.map_ok(move |page| self.check(page, least)).try_buffered(PAGES_AT_ONCE)
+    }
+
+    /// The files of a page, not yet counted.
+    fn read(&self, from: Option<BlobId>, least: Safety) -> Result<CheckedPage, Error> {
         let from = from.map_or(first_key(KeyHash(0)), |blob| self.store.key(blob));
         let mut records = self.store.records(from, MAX_COUNTED + 1, usize::MAX)?;
         let next = records.split_off(records.len().min(MAX_COUNTED)).pop().map(|(key, _)| key.blob);
@@ -82,9 +104,16 @@ impl FileChecker {
                 files.push(file);
             }
         }
-        let mut files = self.judge(files).await?;
+        Ok(CheckedPage { files, next })
+    }
+
+    async fn check(&self, page: CheckedPage, least: Safety) -> Result<CheckedPage, Error> {
+        if let Some(why) = self.why_outdated().await? {
+            return Err(Error::Busy(5, format!("{why} It cannot tell which files have their copies; ask another node.")));
+        }
+        let mut files = self.judge(page.files).await?;
         files.retain(|file| file.safety >= least);
-        Ok((files, next))
+        Ok(CheckedPage { files, next: page.next })
     }
 
     /// Whether that version is the winner of its blob, and no member has its bytes.
@@ -96,8 +125,8 @@ impl FileChecker {
         Ok(judged.iter().any(|file| file.safety == Safety::Lost))
     }
 
-    pub(super) async fn why_outdated(&self) -> Result<Option<String>, Error> {
-        self.driver.look(Signs::why_outdated).await?
+    async fn why_outdated(&self) -> Result<Option<String>, Error> {
+        Ok(self.driver.look(|node, _| Signs::why_outdated(node)).await?)
     }
 
     /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in their record.

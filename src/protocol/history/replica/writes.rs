@@ -116,7 +116,7 @@ impl Replica {
     }
 
     /// Whether the disk is too full to apply slots.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.progress.is_full
     }
 
