@@ -28,7 +28,7 @@ tests:
           - exp_labels: {job: gossip-cdn, severity: critical}
             exp_annotations:
               summary: 'Files of which no node has a copy: 6'
-              description: Run `gossip-cdn ls --lost` to list them. Upload them again, or delete them.
+              description: Run `gossip-cdn ls --lost` to list them. Upload them again, salvage them, or delete them.
 
   - name: a short restart fires nothing, but files that stay unavailable or under-replicated do
     interval: 1m

@@ -11,7 +11,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Files of which no node has a copy: {{ $value | printf "%.0f" }}'
-          description: Run `gossip-cdn ls --lost` to list them. Upload them again, or delete them.
+          description: Run `gossip-cdn ls --lost` to list them. Upload them again, salvage them, or delete them.
 
       - alert: GossipCdnFilesUnavailable
         expr: max by (job) (gossip_cdn_files{state="unavailable"}) > 0

@@ -1,5 +1,7 @@
-//! Asks whether the network's data is safe, and lists the files that are not, for `doctor`, `ls`, `forget` and
-//! `recover`.
+//! Asks whether the network's data is safe, and lists the files that are not, for `doctor`, `ls`, `forget`,
+//! `recover` and `salvage`.
+
+pub(crate) mod salvage;
 
 use std::time::Duration;
 
@@ -18,6 +20,10 @@ const BRIEF_WAIT: Duration = Duration::from_secs(10);
 /// How long to wait for any count.
 const MAX_WAIT: Duration = Duration::from_mins(10);
 
+/// What to do about lost files.
+pub(crate) const REPLACE_LOST: &str =
+    "upload the files again, replace them with older versions by `gossip-cdn salvage`, or delete them with `gossip-cdn rm ID`";
+
 /// Which files to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Listing {
@@ -34,6 +40,33 @@ struct FilePage {
     absent: Vec<String>,
     unanswered: bool,
     next: Option<String>,
+}
+
+/// The pages of a listing.
+struct FilePages<'a> {
+    client: &'a Client,
+    listing: Listing,
+    after: Option<String>,
+    has_ended: bool,
+}
+
+impl<'a> FilePages<'a> {
+    fn new(client: &'a Client, listing: Listing) -> Self {
+        Self { client, listing, after: None, has_ended: false }
+    }
+
+    async fn next_page(&mut self) -> Result<Option<FilePage>, CommandError> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        let query = [("lost", (self.listing == Listing::Lost).then(|| "true".to_owned())), ("after", self.after.clone())];
+        let page: FilePage = self.client.json(&with_query("/-/health/files", &query)).await?;
+        if page.next.is_some() && page.next == self.after {
+            return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", self.client.node)));
+        }
+        (self.after, self.has_ended) = (page.next.clone(), page.next.is_none());
+        Ok(Some(page))
+    }
 }
 
 /// Asks for a fresh count. If the answer has `counting` set, the count has found files without a copy before its end,
@@ -58,30 +91,22 @@ pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthRespon
 
 /// Prints the files: as rows, or as JSON with one page per line. Returns their number.
 pub(crate) async fn print(screen: &Screen, client: &Client, listing: Listing, as_json: bool) -> Result<usize, CommandError> {
-    let (mut after, mut count, mut unanswered) = (None, 0, false);
-    loop {
-        let query = [("lost", (listing == Listing::Lost).then(|| "true".to_owned())), ("after", after.clone())];
-        let page: FilePage = client.json(&with_query("/-/health/files", &query)).await?;
+    let (mut pages, mut count, mut absent, mut unanswered) = (FilePages::new(client, listing), 0, Vec::new(), false);
+    while let Some(page) = pages.next_page().await? {
         screen.raw(&if as_json { format!("{}\n", json!({"blobs": page.blobs, "absent": page.absent})) } else { rows(&page.blobs) })?;
-        (count, unanswered) = (count + page.blobs.len(), unanswered || page.unanswered);
-        if page.next.is_none() {
-            if count > 0 {
-                screen.note(&advice(listing, count, &printable(&page.absent.join(", ")), unanswered));
-            }
-            return Ok(count);
-        }
-        if page.next == after {
-            return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", client.node)));
-        }
-        after = page.next;
+        (count, absent, unanswered) = (count + page.blobs.len(), page.absent, unanswered || page.unanswered);
     }
+    if count > 0 {
+        screen.note(&advice(listing, count, &printable(&absent.join(", ")), unanswered));
+    }
+    Ok(count)
 }
 
 /// What to do about the listed files. `absent` names the members that are down, and `unanswered` says whether some
 /// member may have a file that seems lost.
 fn advice(listing: Listing, count: usize, absent: &str, unanswered: bool) -> String {
     let (lack, otherwise) = match listing {
-        Listing::Lost => ("without a copy on any live node", "upload the files again, or delete them"),
+        Listing::Lost => ("without a copy on any live node", REPLACE_LOST),
         Listing::AtRisk => ("with too few copies", "nodes with free space rebuild the copies of every file that still has one"),
     };
     if absent.is_empty() && unanswered {

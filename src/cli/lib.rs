@@ -9,7 +9,7 @@
 //! | `credentials`, `login`, `connector` | which key is sent, saved keys, and the connections that may carry a key |
 //! | `put`, `get`, `list`, `bucket` | uploads, downloads, lists and buckets |
 //! | `network`, `doctor`, `placement`, `scrub` | members, diagnosis, replication settings, checking all payloads |
-//! | `lost`, `recover` | content without a live copy; recovery from a lost majority |
+//! | `health`, `recover` | files that lack copies, and their older versions; recovery from a lost majority |
 //! | `backup` | copying a running node into a folder |
 //! | `owners`, `access_keys`, `shares` | invitations, expulsions, access keys and shared links |
 //! | `messages` | the message history |
@@ -42,6 +42,7 @@ use address::NodeUrl;
 use clap::Subcommand;
 use credentials::Connection;
 use error::{CommandError, Tally};
+use health::salvage;
 use screen::Screen;
 
 /// The exit code for wrong usage, including a configuration value out of range.
@@ -96,6 +97,12 @@ pub enum ClientCommand {
     /// may be lost. Prints the blobs and objects whose content is on no live node.
     #[command(after_help = "Example: gossip-cdn recover --node http://127.0.0.1:7702 --yes")]
     Recover(recover::RecoverArgs),
+    /// Replace lost files with older versions whose content some node still has
+    ///
+    /// A node keeps the content of an overwritten file until the new content has reached it. So if a file was lost soon
+    /// after an overwrite, the version before it often survives. Prints these versions, each with the time of its upload.
+    #[command(after_help = "Example: gossip-cdn salvage --yes")]
+    Salvage(salvage::SalvageArgs),
     /// Copy a running node into a folder; later runs copy only the contents that are new
     ///
     /// The backup shows one moment, and has all files, access keys and shared links. It contains secret keys, so a
@@ -174,6 +181,7 @@ pub async fn run(command: ClientCommand) -> i32 {
         ClientCommand::History(arguments) => messages::history(&screen, arguments).await,
         ClientCommand::AdoptHistory(arguments) => messages::adopt(&screen, arguments).await,
         ClientCommand::Recover(arguments) => recover::run(&screen, arguments).await,
+        ClientCommand::Salvage(arguments) => salvage::run(&screen, arguments).await,
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Members(arguments) => network::members(&screen, arguments).await,

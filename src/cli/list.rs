@@ -146,7 +146,7 @@ pub(super) fn rows(blobs: &[Value]) -> String {
 }
 
 /// The file name of a blob, or its bucket and key.
-fn name_of(blob: &Value) -> String {
+pub(super) fn name_of(blob: &Value) -> String {
     if blob["bucket"].is_null() { text_of(blob, "file_name") } else { format!("{}/{}", text_of(blob, "bucket"), text_of(blob, "key")) }
 }
 

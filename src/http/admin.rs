@@ -12,5 +12,6 @@ pub(crate) mod network;
 pub(crate) mod placement;
 pub(crate) mod readiness;
 pub(crate) mod recovery;
+pub(crate) mod salvage;
 pub(crate) mod scrub;
 pub(crate) mod status;

@@ -57,7 +57,8 @@ use utoipa::openapi::{Components, Info, OpenApi, OpenApiBuilder, Paths};
 use utoipa_actix_web::OpenApiFactory;
 
 use self::admin::{
-    access_keys, admin_key, backup, events, health, invitations, members, metrics, network, placement, readiness, recovery, scrub, status,
+    access_keys, admin_key, backup, events, health, invitations, members, metrics, network, placement, readiness, recovery, salvage, scrub,
+    status,
 };
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::keys::KeyPath;
@@ -148,6 +149,7 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(placement::change_placement);
     routes.add(health::health);
     routes.add(health::at_risk);
+    routes.add(salvage::salvage);
     routes.add(recovery::recover);
     routes.add(backup::backup);
     routes.add(events::events);

@@ -29,10 +29,10 @@ use actix_web::web::{self, Bytes, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
 use bodies::{Bodies, Share};
 use futures_util::{Stream, stream};
-use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, VERSION};
+use gossip_cdn_protocol::{BlobId, NodeId};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
@@ -159,6 +159,7 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     // With a scope, other requests pass all these routes by one comparison.
     let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
     scope = scope.route("/payload", web::post().to(on_payload)).route("/payloads", web::post().to(on_payloads));
+    scope = scope.route("/surviving", web::post().to(on_surviving));
     scope = scope.route(&format!("/{BEGIN}"), web::post().to(enrolment::on_begin));
     scope = scope.route(&format!("/{PROVE}"), web::post().to(enrolment::on_proof));
     for &kind in Kind::ALL {
@@ -177,7 +178,7 @@ pub fn routes() -> Vec<(String, Vec<Method>)> {
 
 /// The paths of the peer routes below `/gossip/`.
 pub fn route_names() -> impl Iterator<Item = &'static str> {
-    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", BEGIN, PROVE])
+    Kind::ALL.iter().map(|kind| kind.name()).chain(["payload", "payloads", "surviving", BEGIN, PROVE])
 }
 
 /// The node that sends a request.
@@ -279,6 +280,12 @@ async fn ask<T: DeserializeOwned>(
         .try_acquire_many_owned(pieces)
         .map_err(|_| errors::busy("this node has reached its limit of concurrent payload transfers"))?;
     Ok((envelope.body, permit))
+}
+
+/// Names the newest version of a blob whose bytes this node has.
+async fn on_surviving(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+    let (blob, _permit) = ask::<BlobId>(&request, body, &context, |_| 0).await?;
+    Ok(HttpResponse::Ok().json(context.store.surviving_version(blob).map_err(|error| errors::unable(&error))?))
 }
 
 async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {

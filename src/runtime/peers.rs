@@ -33,11 +33,11 @@ use awc::http::header::{CONTENT_TYPE, HeaderValue};
 use awc::http::{StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
-use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL, VERSION};
+use gossip_cdn_protocol::{BlobId, Member, NodeId, Version};
 use gossip_cdn_server::problem;
 use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::{Identity, Store};
@@ -135,6 +135,15 @@ impl Peers {
         let Ok(answer) = send(self.nodes.get(url), Bytes::new(), SMALL_CALL, MAX_STATUS).await else { return false };
         let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         problem["type"].as_str().is_none_or(|kind| !kind.ends_with(":stopping") && !kind.ends_with(":catching-up"))
+    }
+
+    /// Asks a member for the newest version of a blob whose bytes it has.
+    pub async fn surviving_version(&self, member: &Member, question: Envelope<BlobId>) -> Result<Option<Version>, CallError> {
+        let url = url(&self.routes, question.sender, &member.target(), "/gossip/surviving");
+        let body = post(self.nodes.post(url), json(&question.unnamed())?, SMALL_CALL).await?;
+        let version: Option<Version> = serde_json::from_slice(&body).map_err(|error| CallError::Malformed(error.to_string()))?;
+        version.iter().try_for_each(|version| version.content.validate()).map_err(|error| CallError::Malformed(error.to_string()))?;
+        Ok(version)
     }
 
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.

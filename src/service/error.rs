@@ -227,7 +227,7 @@ impl Error {
             Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file and cannot reach a node that has one; try again later. `gossip-cdn ls --lost` lists the \
                  files that no live node has.".into()),
             Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. Upload it again, or delete it. \
-                 `gossip-cdn ls --lost` lists all such files.".into()),
+                 `gossip-cdn ls --lost` lists all such files, and `gossip-cdn salvage` looks for their older versions.".into()),
             Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \

@@ -14,7 +14,7 @@
 //! | [`multipart`], [`jobs`] | multipart uploads; background jobs |
 //! | [`pools`] | the limited resources that clients share |
 //! | [`network`] | queries about other nodes, replication and capacity |
-//! | [`health`] | whether the files of the whole network have their copies |
+//! | [`health`], [`salvage`] | whether the files of the network have their copies; older versions of lost ones |
 //! | [`readiness`], [`shutdown`] | whether a node is fit to serve; what it waits for before it stops |
 //! | [`backup`] | a consistent copy of the running node |
 
@@ -35,6 +35,7 @@ pub mod preconditions;
 pub mod quota;
 pub mod read;
 pub mod readiness;
+pub mod salvage;
 mod settings;
 pub mod shutdown;
 

@@ -163,7 +163,7 @@ impl Service {
         }
     }
 
-    async fn pass_on(&self, payload: &Payload, holders: Vec<Member>, from: u64) -> Result<Opened, Error> {
+    pub(crate) async fn pass_on(&self, payload: &Payload, holders: Vec<Member>, from: u64) -> Result<Opened, Error> {
         let (peers, head) = (self.peers.clone(), peers::head(&self.store, &self.settings.cluster));
         let remote = RemotePayload { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size };
         self.blobs.pass_on(remote, from).await

@@ -44,7 +44,7 @@ use super::payloads::presence;
 use super::payloads::verified::Verified;
 use super::space::SpaceState;
 use super::tables::rows::{self, Checked};
-use super::tables::{self, KeyBytes};
+use super::tables::{self, KeyBytes, retained};
 use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
@@ -226,6 +226,7 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
         bytes = 0;
     }
     tables::require_all(&db.begin_read()?)?;
+    retained::make_if_missing(db)?;
     let recent = Memtables::of(rows, journal.sequence());
     let view = || recent.view(|| Ok(db.begin_read()?));
     let checked = rows::check(view, hasher)?;

@@ -7,6 +7,7 @@
 pub(super) mod digest;
 pub(super) mod encoding;
 pub(super) mod indexes;
+pub(super) mod retained;
 pub(super) mod rows;
 
 use bytes::Bytes;
@@ -60,10 +61,10 @@ macro_rules! tables {
             Ok(())
         }
 
-        /// Fails if a table is missing. An empty replacement would hide that its rows are lost. Only [`BUCKET_USAGE`]
-        /// may be missing, because it is rebuilt from the records.
+        /// Fails if a table is missing. An empty replacement would hide that its rows are lost. Only the two tables
+        /// that older folders lack may be missing: [`BUCKET_USAGE`] is rebuilt, and [`RETAINED_VERSIONS`] may be empty.
         pub(super) fn require_all(transaction: &ReadTransaction) -> Result<(), Error> {
-            $(if $name.number != BUCKET_USAGE.number {
+            $(if ![BUCKET_USAGE.number, RETAINED_VERSIONS.number].contains(&$name.number) {
                 transaction.open_table($name.definition)?;
             })*
             Ok(())
@@ -156,6 +157,8 @@ tables! {
     30 DOOMED: &[u8; 40] => (), "doomed_v1";
     /// The objects and bytes of each bucket, by owner and name: see [`super::bucket_usage`].
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
+    /// The covered version of each payload in [`RETAINED`], by record key and hash: see [`retained`].
+    32 RETAINED_VERSIONS: &[u8; 56] => &[u8], "retained_versions_v1";
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

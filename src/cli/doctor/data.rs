@@ -4,6 +4,7 @@ use gossip_cdn_schema::health::HealthResponse;
 
 use super::Finding;
 use crate::error::CommandError;
+use crate::health::REPLACE_LOST;
 
 const CHECK: &str = "data";
 
@@ -16,7 +17,7 @@ pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Find
     };
     let Some(files) = files else { return Some(Finding::unknown(CHECK, format!("{detail} Try again later, or ask another node."))) };
     Some(if files.lost > 0 {
-        Finding::fault(CHECK, detail, "`gossip-cdn ls --lost` lists the lost files: upload them again, or delete them")
+        Finding::fault(CHECK, detail, format!("`gossip-cdn ls --lost` lists the lost files; {REPLACE_LOST}"))
     } else if files.unavailable > 0 {
         let remedy = "start the nodes that are down, because they may have the only copies; `gossip-cdn ls --lost` lists the files";
         Finding::fault(CHECK, detail, remedy)

@@ -131,6 +131,8 @@ pub(crate) fn drop_damaged(transaction: &WriteTransaction, damaged: &[KeyBytes])
         owners.retain(|pair: &OwnerBytes, is_live| !is_live && !lost.contains(&tables::owner_key(pair)))?;
         let mut retained = transaction.open_table(tables::RETAINED.definition)?;
         retained.retain(|row: &RetainedBytes, ()| !row.first_chunk::<24>().is_some_and(|key| lost.contains(key)))?;
+        let mut versions = transaction.open_table(tables::RETAINED_VERSIONS.definition)?;
+        versions.retain(|row: &[u8; 56], _| !lost.contains(&tables::halves::<24, 32>(row).0))?;
     }
     for table in [tables::NEWEST, tables::TOMBSTONES, tables::CONFLICTS] {
         transaction.delete_table(table.definition)?;

@@ -38,7 +38,7 @@ use crate::folder::Folder;
 use crate::history::Changing;
 use crate::payloads::damage::Evidence;
 use crate::payloads::pins::Pins;
-use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes};
+use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes, retained};
 use crate::view::Changes;
 use crate::{INLINE_MAX, Identity, Usage};
 
@@ -208,6 +208,7 @@ impl<'pins> Batch<'pins> {
             let mut owed = self.waiting(key, hash)?;
             if self.is_here(hash)? {
                 owed.push(hash);
+                self.rows.insert_bytes(tables::RETAINED_VERSIONS, &retained::key_of(key, hash), retained::row_of(version).into());
             }
             for hash in owed {
                 self.rows.insert(tables::RETAINED, &tables::retained_bytes(key, wait, hash), ());
@@ -252,17 +253,23 @@ impl<'pins> Batch<'pins> {
     fn release(&mut self, key: &KeyBytes, wait: ContentHash) -> Result<(), Error> {
         for hash in self.waiting(key, wait)? {
             self.rows.remove(tables::RETAINED, &tables::retained_bytes(key, wait, hash));
+            if !self.is_retained(key, hash)? {
+                self.rows.remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
+            }
             self.disclaim_unless_retained(key, hash)?;
         }
         Ok(())
+    }
+
+    fn is_retained(&self, key: &KeyBytes, hash: ContentHash) -> Result<bool, Error> {
+        Ok(self.retained(tables::retained_by(key))?.iter().any(|row| tables::retained_hash(row) == hash))
     }
 
     /// Ends a claim, unless a live version of the record names the payload or the record still retains it for another
     /// covered version. Several versions of one record may have the same bytes.
     fn disclaim_unless_retained(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
         let named = self.rows.get(tables::OWNERS, &tables::owner_bytes(hash, key))?.is_some_and(|live| live.value());
-        let is_retained = || Ok::<_, Error>(self.retained(tables::retained_by(key))?.iter().any(|row| tables::retained_hash(row) == hash));
-        if named || is_retained()? { Ok(()) } else { self.disclaim(key, hash) }
+        if named || self.is_retained(key, hash)? { Ok(()) } else { self.disclaim(key, hash) }
     }
 
     fn disclaim(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
@@ -400,6 +407,7 @@ impl<'pins> Batch<'pins> {
     fn drop_retained(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
         for row in self.retained(tables::retained_by(key))?.iter().filter(|row| tables::retained_hash(row) == hash) {
             self.rows.remove(tables::RETAINED, row);
+            self.rows.remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
         }
         Ok(())
     }
@@ -699,6 +707,7 @@ mod tests {
         assert!(damaged.is_subset(&missing) && usage.damaged == damaged.len() as u64);
 
         let mut claimed: BTreeSet<ContentHash> = named.clone();
+        let mut described = BTreeSet::new();
         for row in rows.range(tables::RETAINED, ..).unwrap() {
             let row = row.unwrap().0;
             let (key, rest) = row.value().split_first_chunk::<24>().unwrap();
@@ -708,7 +717,9 @@ mod tests {
             assert_eq!(rows.get(tables::OWNERS, &tables::owner_bytes(wait, key)).unwrap().map(|row| row.value()), Some(true));
             assert!(here.contains(&hash) && missing.contains(&wait), "it waits for what is missing");
             claimed.insert(hash);
+            described.insert(retained::key_of(key, hash));
         }
+        assert_eq!(described, rows.range(tables::RETAINED_VERSIONS, ..).unwrap().map(|row| *row.unwrap().0.value()).collect());
         assert!(here.is_subset(&claimed), "nothing is here that nobody claims");
         assert!(hashes(rows, tables::UNOWNED).is_empty() && hashes(rows, tables::INLINE) == here);
         for row in rows.range(tables::OWNERS, ..).unwrap() {

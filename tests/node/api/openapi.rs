@@ -60,6 +60,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("post", "/owners/{name}/expel"),
     ("post", "/-/placement"),
     ("post", "/-/recover"),
+    ("post", "/-/salvage/{id}"),
     ("post", "/scrub"),
     ("post", "/shares"),
     ("post", "/-/keys"),

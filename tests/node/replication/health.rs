@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
 use serde_json::{Value, json};
 
+use crate::api::expected::GUID;
 use crate::commands::cli::{at, run};
 
 const SPACE: u64 = 64 << 20;
@@ -104,4 +105,48 @@ fn a_node_that_misses_writes_does_not_take_overwritten_files_for_lost_ones() {
     assert_eq!(files(behind), Value::Null);
     assert!(run(at(behind), &["ls", "--lost"]).expect(1).said.contains("ask another node"));
     assert!(run(at(behind), &["doctor"]).lines()[0].starts_with("unknown"));
+}
+
+#[test]
+fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
+    // The third node has no space, so it only passes records on.
+    let mut network = Network::placed(2, &[SPACE, SPACE, 0]);
+    eventually("all vote", || network.nodes[0].voters().len() == 3);
+    let (old, new) = (|n: u64| noise(100_000, 2 * n + 1), |n: u64| noise(100_000, 2 * n + 11));
+    let (link, headers) = (format!("/blobs/{GUID}"), [("content-type", "text/old"), ("x-amz-meta-age", "old")]);
+    assert_eq!(network.nodes[1].put_with("/app/key", &headers, &old(0)).status, 201);
+    assert_eq!(network.nodes[1].put(&format!("{link}?public=true"), &old(1)).status, 201);
+    let is_public = |node: &Node| node.get("/blobs").json()["blobs"][0]["public"] == true;
+    assert!(is_public(&network.nodes[1]));
+    eventually("the old versions have their copies", || files(&network.nodes[0])["replicated"] == 2);
+    assert!(run(at(&network.nodes[0]), &["salvage", GUID, "--yes"]).expect(4).said.contains("not known to be lost"));
+
+    run(at(&network.nodes[1]), &["bucket", "consistency", "app", "eventual"]).expect(0);
+    network.nodes[0].server.terminate();
+    for (path, n) in [("/app/key", 0), (&format!("{link}?public=false"), 1), ("/app/first", 2)] {
+        eventually("the only node with space takes the upload", || network.nodes[1].put(path, &new(n)).status < 300);
+    }
+    eventually("the third node has the records", || network.nodes[2].root() == network.nodes[1].root());
+    network.nodes[1].server.terminate();
+    let gone = network.nodes.remove(1).id().to_owned();
+    network.nodes[0].restart();
+    network.add(&["--space", &SPACE.to_string()]);
+    let (holder, newcomer) = (&network.nodes[0], &network.nodes[2]);
+    eventually("the files are unavailable", || files(newcomer)["unavailable"] == 3 && newcomer.get("/readyz?strong").status == 200);
+    assert_eq!(run(at(newcomer), &["salvage", "--yes"]).expect(4).text(), "", "the node that is down may come back");
+
+    run(at(newcomer), &["forget", &gone, "--yes"]).expect(0);
+    eventually("the files are lost", || [holder, newcomer].iter().all(|node| files(node)["lost"] == 3));
+    assert!(run(at(newcomer), &["doctor"]).expect(1).text().contains("gossip-cdn salvage"));
+    assert_eq!(run(at(newcomer), &["salvage"]).expect(2).lines().len(), 2);
+    assert_eq!(files(newcomer)["lost"], 3);
+
+    run(at(holder), &["salvage", GUID, "--yes"]).expect(0);
+    assert!(holder.get(&link).body == old(1) && !is_public(holder));
+    network.converge();
+    let rest = run(at(newcomer), &["salvage", "--yes"]).expect(3);
+    assert!(rest.text().contains("app/key") && rest.said.contains("app/first: No node has an older version"), "{}", rest.said);
+    let object = holder.get("/app/key");
+    assert!(object.body == old(0) && headers.iter().all(|(name, value)| object.header(name) == *value));
+    assert_eq!(listed(newcomer, "--lost"), BTreeSet::from(["/app/first".to_owned()]));
 }

@@ -1,0 +1,53 @@
+//! `POST /-/salvage/{id}`, which replaces a lost file with an older version.
+//!
+//! It needs the admin right, because it shows content that a writer has replaced, perhaps on purpose.
+
+use actix_web::web::{Data, Path, Query};
+use actix_web::{HttpRequest, HttpResponse, post};
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_schema::blobs::BlobResponse;
+use gossip_cdn_server::request::client_of;
+use gossip_cdn_service::Service;
+use serde::Deserialize;
+
+use crate::NO_STORE;
+use crate::auth::may::MayAdmin;
+use crate::auth::principal;
+use crate::errors::HttpError;
+use crate::links::origin_of;
+
+/// Whether to act.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SalvageQuery {
+    /// Set to `true` to replace the file. Otherwise the node only describes the older version.
+    #[serde(default)]
+    confirm: bool,
+}
+
+/// Replaces a lost blob or object with its newest older version whose content some node still has.
+///
+/// That version is written again, with its media type, name and metadata.
+#[utoipa::path(tag = "node", params(("id" = String, Path, description = "The GUID of the blob or object"), SalvageQuery), responses(
+    (status = 200, description = "The older version; with `confirm`, it has replaced the lost one", body = BlobResponse),
+    (status = 404, description = "The file does not exist, or no older version survives", content_type = "application/problem+json"),
+    (status = 409, description = "The file is not known to be lost", content_type = "application/problem+json"),
+    (status = 410, description = "The file was deleted", content_type = "application/problem+json"),
+    (status = 412, description = "The file was written meanwhile", content_type = "application/problem+json"),
+    (status = 503, description = "Nothing was changed; try again", content_type = "application/problem+json")))]
+#[post("/-/salvage/{id}")]
+pub(crate) async fn salvage(
+    _may: MayAdmin,
+    request: HttpRequest,
+    id: Path<String>,
+    query: Query<SalvageQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let (blob, origin) = (id.parse::<BlobId>()?, origin_of(&request, &service.settings));
+    let survivor = service.find_survivor(blob).await?;
+    let older = BlobResponse::new(&origin, blob, survivor.version, Some(&survivor.payload), (service.wall)());
+    if query.confirm {
+        Box::pin(service.salvage(principal(&request), client_of(&request), survivor)).await?;
+    }
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(older))
+}

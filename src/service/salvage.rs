@@ -1,0 +1,109 @@
+//! Replaces a lost file with the newest older version whose bytes survive (proposal 0039).
+//!
+//! 1. Only a lost file is salvaged, so no content that could still be read is replaced.
+//! 2. The older version is uploaded again, with its media type, name and metadata. That write fails if the file has
+//!    changed meanwhile.
+//! 3. A blob stays public only if both versions are.
+//! 4. Only trusted members are asked, because this node cannot check their description of a version.
+
+use std::sync::Arc;
+
+use futures_util::TryStreamExt as _;
+use futures_util::future::join_all;
+use gossip_cdn_protocol::io::Written;
+use gossip_cdn_protocol::model::condition::{Condition, Precondition};
+use gossip_cdn_protocol::model::object::UPLOAD;
+use gossip_cdn_protocol::{BlobId, Member, Payload, Record, Version, VersionId};
+use gossip_cdn_runtime::peers;
+use gossip_cdn_server::pool::Client;
+
+use crate::auth::{Principal, Resource};
+use crate::blobs::{Arrived, WriteOptions};
+use crate::buckets::RequiredBucket;
+use crate::{Error, Service};
+
+/// An older version that can replace a lost file.
+#[derive(Debug)]
+pub struct Survivor {
+    /// The older version.
+    pub version: VersionId,
+    /// Its description.
+    pub payload: Payload,
+    /// The node that has its bytes; `None` for this one.
+    holder: Option<Member>,
+    blob: BlobId,
+    /// The record in which the lost version is the winner.
+    lost: Record,
+}
+
+impl Service {
+    /// Finds the version that would replace a lost file.
+    pub async fn find_survivor(&self, blob: BlobId) -> Result<Survivor, Error> {
+        if self.is_foreign_object(blob) {
+            return Err(Error::UnknownBlob);
+        }
+        if self.barriers.is_strong(Resource::Blob(blob))? {
+            self.barriers.pass().await?;
+        }
+        let found = self.find(blob, None)?;
+        let (version, payload, lost) = (found.version, found.payload.clone(), found.record.clone());
+        drop(found);
+        if !self.health.checker.is_lost(blob, version, payload.clone()).await? {
+            let why = "This file is not known to be lost: a node has its content, or may have it. Start the nodes that are down, or \
+                       run `gossip-cdn forget ID` if they are gone for good.";
+            return Err(Error::Conflict("not-lost", why.to_owned()));
+        }
+        let place = |payload: &Payload| payload.object.as_ref().map(|object| (object.bucket.clone(), object.key.clone()));
+        let survivors = self.surviving_versions(blob).await?.into_iter().filter_map(|(older, holder)| {
+            let mut old = older.content.payload().filter(|old| place(old) == place(&payload) && lost.covers(&older))?.clone();
+            old.is_public &= payload.is_public;
+            Some(Survivor { version: older.id(), payload: old, holder, blob, lost: lost.clone() })
+        });
+        // Among equal ones the last is chosen, which is this node's own.
+        survivors.max_by_key(|survivor| survivor.version).ok_or_else(|| {
+            Error::NotFound("no-older-version", "No node has an older version of this file. Upload it again, or delete it.".to_owned())
+        })
+    }
+
+    /// The versions of a blob whose bytes a trusted member has, and then those that this node has.
+    async fn surviving_versions(&self, blob: BlobId) -> Result<Vec<(Version, Option<Member>)>, Error> {
+        let members = self.driver.look(|node, _| {
+            let members = node.membership();
+            let trusted = members.others().map(|(member, _)| member).filter(|member| members.trusts(member.id));
+            Vec::from_iter(trusted.filter(|member| members.is_live(member.id)).cloned())
+        });
+        let (members, question) = (members.await?, peers::head(&self.store, &self.settings.cluster).saying(blob));
+        let answers = join_all(members.iter().map(|member| self.peers.surviving_version(member, question.clone()))).await;
+        let mut versions = Vec::new();
+        for (member, answer) in members.into_iter().zip(answers) {
+            let busy = |_| Error::Busy(1, format!("Node {} did not say which versions of this file it has. Try again.", member.id));
+            versions.extend(answer.map_err(busy)?.map(|version| (version, Some(member))));
+        }
+        versions.extend(self.store.surviving_version(blob)?.map(|version| (version, None)));
+        Ok(versions)
+    }
+
+    /// Writes the older version over the lost one.
+    pub async fn salvage(&self, author: Principal, client: Client, survivor: Survivor) -> Result<Written, Error> {
+        let Survivor { payload, holder, blob, lost, .. } = survivor;
+        let permit = self.blobs.admit(client, payload.size).await?;
+        let opened = match holder {
+            Some(holder) => self.pass_on(&payload, vec![holder], 0).await?,
+            None => self.blobs.open(blob, &payload, self.store.payload(payload.hash)?, 0).await?,
+        };
+        let stored = self.blobs.receive(Box::pin(opened.stream(0..payload.size).map_err(|_| Error::NoHolder))).await?;
+        drop(permit);
+        let Payload { media_type, file_name, mut object, is_public, .. } = payload;
+        if let Some(object) = &mut object {
+            // Otherwise this write would count as a repeat of that upload's completion.
+            Arc::make_mut(object).system_metadata.remove(UPLOAD);
+        }
+        let arrived = Arrived { stored, media_type, file_name, object, is_public, author };
+        let options = WriteOptions { condition: Condition(vec![Precondition::Clock(lost.join())]), ..WriteOptions::default() };
+        if arrived.object.is_some() {
+            return self.buckets.put(arrived, options, RequiredBucket::Existing).await;
+        }
+        let written = self.blobs.publish(Some(blob), vec![arrived], options).await?;
+        written.into_iter().next().ok_or_else(|| Error::internal("an upload made no version"))
+    }
+}
