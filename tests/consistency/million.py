@@ -1,0 +1,156 @@
+"""Asks three nodes with a million objects whether the data is safe, and then loses five files among them.
+
+Every answer of `/-/health` and `/metrics` must take under a second, and so must `doctor` once the files are counted.
+Within a minute of `forget`, `doctor` must report the loss and exit with 1.
+
+One node is filled by ordinary uploads, each with bytes of its own, and its folder is copied for each of the three.
+That needs about 5 GB. With --folder the filled folder is kept, so that the next run begins at once.
+"""
+
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+from client import BUCKET, now
+from cluster import Cluster, Node, argument_parser, expect, wait_until
+from network import Network
+
+# Seconds that an answer may take, and seconds from `forget` until the operator must know.
+ANSWER_LIMIT, LOSS_LIMIT = 1, 60
+CONNECTIONS = 200
+# These objects are large enough to be stored as files.
+DOOMED = {f"doomed{number}": random.randbytes(100_000) for number in range(5)}
+
+
+def upload(node, numbers):
+    """Sends one upload on each connection, and then reads the answers, so that the uploads share an fsync."""
+    host, port = node.authority.split(":")
+    streams = [socket.create_connection((host, int(port))).makefile("rwb") for _ in range(CONNECTIONS)]
+    head = f"HTTP/1.1\r\nHost: {node.authority}\r\nAuthorization: Bearer {node.bearer}\r\nContent-Length: 100\r\n\r\n"
+    for first in range(0, len(numbers), CONNECTIONS):
+        batch = list(zip(streams, numbers[first : first + CONNECTIONS]))
+        for stream, number in batch:
+            stream.write(f"PUT /{BUCKET}/objects/{number:07} {head}{number:100}".encode())
+            stream.flush()
+        for stream, number in batch:
+            status, length = stream.readline(), 0
+            while line := stream.readline().strip().lower():
+                length = int(line.split(b":")[1]) if line.startswith(b"content-length:") else length
+            body = stream.read(length)
+            expect(status.split()[1] in (b"200", b"201"), f"upload {number} failed: {status} {body}")
+        if batch[0][1] % 100_000 < CONNECTIONS:
+            print(f"{now():.0f} s: {batch[0][1]} objects")
+
+
+def fill(node, count):
+    """Goes on where an earlier run has stopped."""
+    seconds = timed(node.start)[1]
+    ticks = sum(map(int, Path(f"/proc/{node.process.pid}/stat").read_text().split()[13:15]))
+    print(f"a start with {node.status()['blobs']} blobs takes {seconds:.1f} s, {ticks / os.sysconf('SC_CLK_TCK'):.1f} s of processor")
+    if node.status()["blobs"] == 0:
+        node.output("bucket", "make", BUCKET)
+        node.output("bucket", "consistency", BUCKET, "eventual")
+    stored = node.status()["blobs"] - 1
+    if stored < count:
+        upload(node, range(max(0, stored - CONNECTIONS), count))
+    node.stop(signal.SIGTERM)
+
+
+def timed(action):
+    began = now()
+    return action(), now() - began
+
+
+def health(node):
+    return json.loads(node.ask("GET", "/-/health").body)
+
+
+def form_network(filled, nodes):
+    first, *others = nodes
+    for node in nodes:
+        shutil.copytree(filled.data, node.data)
+    first.start()
+    for node in others:
+        subprocess.run([node.binary, "restore", "--in-place", "--data", node.data], check=True, stdout=subprocess.DEVNULL)
+        node.start("--join", f"http://{first.authority}")
+    wait_until("all nodes vote", lambda: all(len((node.status()["epoch"] or {}).get("voters", [])) == 3 for node in nodes))
+    for key, content in DOOMED.items():
+        expect(first.client().s3("PUT", key, content).status == 200, f"the upload of {key} failed")
+    wait_until("the copies are made", lambda: len({node.status()["payloads"] for node in nodes}) == 1)
+
+
+def watch(node, is_over):
+    """Asks like the page and like Prometheus. Returns the longest time that an answer took."""
+    times = []
+    while not (times and is_over()):
+        times += [timed(lambda: node.ask("GET", path))[1] for path in ("/-/health", "/metrics")]
+    return max(times)
+
+
+def check_healthy(node, count):
+    with ThreadPoolExecutor(1) as pool:
+        first = pool.submit(timed, lambda: node.output("doctor"))
+        slowest = watch(node, first.done)
+    print(f"the first doctor waits {first.result()[1]:.1f} s for the count; the slowest answer meanwhile takes {slowest:.2f} s")
+    said, seconds = timed(lambda: node.output("doctor"))
+    print(f"the next doctor takes {seconds:.2f} s: {said.splitlines()[0]}")
+    print(f"the next answer takes {timed(lambda: health(node))[1]:.3f} s")
+    for report in first.result()[0], said:
+        expect(report.startswith("fine") and f"All {count} files" in report, f"doctor says:\n{report}")
+    return max(slowest, seconds)
+
+
+def check_loss(survivors, victim):
+    """The survivors lose their payload files, so the victim has the only copies when it is destroyed."""
+    gone = victim.status()["id"]
+    victim.destroy()
+    for node in survivors:
+        node.stop()
+        shutil.rmtree(node.data / "payloads")
+        node.start()
+    wait_until("the victim is declared dead", lambda: all(node.state_of(gone) == "dead" for node in survivors))
+    print(f"forget takes {timed(lambda: survivors[0].output('forget', gone, '--yes'))[1]:.1f} s")
+    since = now()
+    ended = survivors[1].command("doctor")
+    seconds, said = now() - since, ended.stdout.splitlines()[0]
+    print(f"{seconds:.1f} s later, doctor at the other node exits with {ended.returncode}: {said}")
+    expect(ended.returncode == 1 and "lost" in said, "doctor does not report the loss")
+    listed, listing = timed(lambda: survivors[0].output("ls", "--lost"))
+    print(f"ls --lost takes {listing:.1f} s")
+    expect({row.split(f" {BUCKET}/")[1] for row in listed.splitlines()} == set(DOOMED), f"ls --lost says:\n{listed}")
+    return seconds
+
+
+def main():
+    parser = argument_parser(__doc__, "release")
+    parser.add_argument("--count", type=int, default=1_000_000, help="objects")
+    parser.add_argument("--folder", type=Path, help="keep the filled node here, or use the one that is here")
+    parser.add_argument("--fill-only", action="store_true", help="stop when the folder is filled")
+    options, hosts = parser.parse_args(), Network().add_hosts(3)
+    cluster = Cluster(hosts, options.binary)
+    kept = (options.folder or cluster.folder / "filled").absolute()
+    kept.mkdir(parents=True, exist_ok=True)
+    with ExitStack() as stack:
+        # The cluster only cleans up, because its nodes do not begin empty.
+        stack.push(cluster)
+        filled = Node(0, hosts[0], options.binary, kept)
+        fill(filled, options.count)
+        if options.fill_only:
+            return
+        nodes = cluster.nodes
+        form_network(filled, nodes)
+        answer = check_healthy(nodes[0], options.count + len(DOOMED))
+        loss = check_loss(nodes[:2], nodes[2])
+    expect(answer < ANSWER_LIMIT, f"an answer took {answer:.2f} s")
+    expect(loss < LOSS_LIMIT, f"the loss was reported after {loss:.0f} s")
+
+
+if __name__ == "__main__":
+    main()
