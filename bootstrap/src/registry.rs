@@ -169,6 +169,7 @@ impl Registry {
             messages: Some(messages),
             history,
             root: Some(root.to_string()),
+            unready: None,
             reported: Some(rfc3339(now.wall)),
         };
         let entry = Entry { claim: member, dead: false, heard: now.instant, last_seen: now.wall, report, exchanges };

@@ -7,18 +7,23 @@ mod consensus;
 mod data;
 mod members;
 mod reachability;
+mod readiness;
+mod storage;
 
 use std::time::Duration;
 
 use awc::http::header;
 use clap::Args;
+use gossip_cdn_schema::members::Members;
+use gossip_cdn_schema::status::Standing;
 use gossip_cdn_server::clock::Clock;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::client::{Client, collect, explain};
+use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::health;
-use super::screen::{Screen, bytes, printable, table};
+use super::screen::{Screen, printable, table};
 use super::{Connection, Outcome};
 
 /// If two clocks differ by more, warn: they decide which of two concurrent writes is the later one.
@@ -93,7 +98,7 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     if reached {
         // This is what an operator wants to know first.
         findings.splice(..0, data::check(health::ask(screen, &client).await));
-        findings.push(ready(&client).await);
+        findings.push(readiness::check(&client).await);
         findings.extend(inspect(&client).await);
     }
     if json {
@@ -120,22 +125,36 @@ async fn inspect(client: &Client) -> Vec<Finding> {
         return vec![Finding::fault("access", why, "the remaining checks need a key with the read right on all buckets")];
     }
     let placement: Value = client.json("/-/placement").await.unwrap_or_default();
-    let known = client.json::<Value>("/members").await;
-    let mut findings = vec![version(status), disk(status), damage(status), copies(&placement)];
-    findings.extend(status.ok().and_then(damaged_records));
-    findings.extend(status.ok().and_then(rebuilt_indexes));
-    findings.extend(object_store(&placement["object_store"]));
-    if let Some(finding) = status.ok().zip(known.as_ref().ok()).and_then(|(status, known)| members::exclusion(status, known)) {
-        // To such a node the voters seem to be lost, and the advice to recover or to create a history would do harm.
-        findings.push(finding);
-    } else {
-        findings.extend(members::check(status, known.as_ref()));
-        findings.extend(status.ok().zip(known.as_ref().ok()).into_iter().flat_map(|(status, known)| reachability::check(status, known)));
-        findings.push(consensus::history(status, known.as_ref()));
+    let mut findings = vec![version(status), storage::disk(status), storage::damage(status), storage::copies(&placement)];
+    findings.extend(status.ok().and_then(storage::damaged_records));
+    findings.extend(status.ok().and_then(storage::rebuilt_indexes));
+    findings.extend(status.ok().and_then(|status| storage::full_members(&placement, status)));
+    findings.extend(storage::object_store(&placement["object_store"]));
+    if let Ok(status) = status {
+        let unreadable =
+            |error: CommandError| vec![Finding::fault("members", error.to_string(), "see the other checks and the node's log")];
+        findings.extend(inspect_network(client, status).await.unwrap_or_else(unreadable));
     }
     findings.extend(bootstraps(status));
     findings.extend([consensus::two_voters, exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
     findings
+}
+
+/// The checks that concern the other nodes.
+async fn inspect_network(client: &Client, status: &Value) -> Result<Vec<Finding>, CommandError> {
+    let standing = Standing::deserialize(status).map_err(|error| CommandError::Failed(format!("cannot read the status: {error}")))?;
+    let (known, map): (Members, Value) = (client.json("/members").await?, client.json("/network").await?);
+    let mut findings = Vec::new();
+    if let Some(finding) = members::exclusion(&standing, &known, status["blobs"] != 0) {
+        // To such a node the voters seem to be lost, and the advice to recover or to create a history would do harm.
+        findings.push(finding);
+        return Ok(findings);
+    }
+    findings.extend(members::check(&standing, &known));
+    findings.extend(reachability::check(status, &known));
+    findings.extend(readiness::of_members(&known, &map));
+    findings.push(consensus::history(status, &known, readiness::misses_majority(client, &known).await));
+    Ok(findings)
 }
 
 fn as_json(finding: &Finding) -> Value {
@@ -166,7 +185,8 @@ async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
             true
         }
         Err(error) => {
-            let remedy = "start the node with `gossip-cdn node`, or set its address with --node; also check for a firewall";
+            let remedy = "start the node with `gossip-cdn node`; if it exits, its log says why. If it is running, set its address with \
+                          --node, and check for a firewall";
             findings.push(Finding::fault("node", error.to_string(), remedy));
             false
         }
@@ -208,27 +228,6 @@ fn clocks(ours: Duration, theirs: Duration) -> Finding {
     }
 }
 
-async fn ready(client: &Client) -> Finding {
-    let remedy = "see the other checks and the node's log: its disk may be full or have failed, or its network may refuse it";
-    let response = match client.answer(client.read("/readyz").send()).await {
-        Ok(response) if response.status().is_success() => return Finding::fine("ready", "the node is ready"),
-        Ok(response) => response,
-        Err(error) => return Finding::fault("ready", error.to_string(), remedy),
-    };
-    let (status, body) = (response.status(), collect(response).await.unwrap_or_default());
-    let (problem, detail) = (client.parse::<Value>(&body).unwrap_or_default(), explain(status, &body));
-    match problem["type"].as_str().and_then(|kind| kind.strip_prefix("urn:gossip-cdn:problem:")) {
-        Some("catching-up") => Finding::warning("ready", detail, "wait: the node becomes ready by itself"),
-        Some("restored") => Finding::fault(
-            "ready",
-            detail,
-            "start the other voters. If half of them or more are lost or were restored too, run `gossip-cdn recover --yes` at one node",
-        ),
-        Some("draining") => Finding::warning("ready", detail, "stop the node when `gossip-cdn drain` says that it can be shut down"),
-        _ => Finding::fault("ready", detail, remedy),
-    }
-}
-
 fn version(status: Result<&Value, &CommandError>) -> Finding {
     let ours = env!("CARGO_PKG_VERSION");
     match status.map(|status| status["version"].as_str()) {
@@ -240,90 +239,6 @@ fn version(status: Result<&Value, &CommandError>) -> Finding {
         ),
         Ok(None) => Finding::unknown("version", "the node does not report its version"),
         Err(error) => Finding::fault("version", error.to_string(), "check that --node is the base URL of a Gossip CDN node"),
-    }
-}
-
-fn damage(status: Result<&Value, &CommandError>) -> Finding {
-    let number = |name| status.ok().and_then(|status| status["damage"][name].as_u64());
-    match (number("missing"), number("found")) {
-        (Some(0), Some(0)) => Finding::fine("payloads", "no damaged files were found"),
-        (Some(0), Some(found)) => Finding::warning(
-            "payloads",
-            format!("{found} damaged files were found since the node started; all are repaired or no longer needed"),
-            "check the disk that holds the node's data folder: it may be failing",
-        ),
-        (Some(missing), _) => Finding::fault(
-            "payloads",
-            format!("{missing} stored files are damaged or gone from this node's disk, and have not been replaced yet"),
-            "start a node that has a good copy, upload the same files again, or copy them back into the folder `payloads` and \
-             restart the node; it keeps trying to repair them",
-        ),
-        (None, _) => Finding::unknown("payloads", "the node does not report whether payloads are damaged"),
-    }
-}
-
-fn rebuilt_indexes(status: &Value) -> Option<Finding> {
-    status["damage"]["indexes"].as_u64().filter(|count| *count > 0)?;
-    let detail = "the indexes were damaged and have been rebuilt; until then, listings at this node may have been wrong";
-    Some(Finding::warning("indexes", detail.to_owned(), "check the disk that holds the node's data folder: it may be failing"))
-}
-
-/// Reports the records that the node removed at its start, because they were damaged.
-fn damaged_records(status: &Value) -> Option<Finding> {
-    let count = status["damage"]["records"].as_u64().filter(|count| *count > 0)?;
-    let detail = format!("{count} damaged records were removed when the node started");
-    Some(if status["live_members"] == 1 {
-        let remedy = "start another node of the network, restore a backup with `gossip-cdn restore`, or upload the missing files again; \
-                      also check the disk";
-        Finding::fault("records", format!("{detail}, and no other node is running to replace them: blobs or objects are missing"), remedy)
-    } else {
-        let remedy = "check the disk that holds the node's data folder: it may be failing";
-        Finding::warning("records", format!("{detail}; the other nodes replace them"), remedy)
-    })
-}
-
-/// How full this node is, and whether it is still moving copies.
-fn copies(placement: &Value) -> Finding {
-    let Some(copies) = placement["copies"].as_str() else {
-        return Finding::unknown("copies", "the node does not report its replication status");
-    };
-    let [kept, space, open] = ["kept_bytes", "space", "open"].map(|name| placement[name].as_u64().unwrap_or(0));
-    let detail = format!("copies={copies}; the node uses {} of its {} capacity", bytes(kept), bytes(space));
-    if placement["draining"] == true {
-        Finding::warning("copies", format!("{detail}; the node is being drained"), "`gossip-cdn drain` shows the progress")
-    } else if kept > space - space / 10 {
-        Finding::warning("copies", format!("{detail}, so it is nearly full"), "delete blobs, raise --space, or add a node")
-    } else if open > 0 || placement["sweeping"] == true {
-        Finding::unknown("copies", format!("{detail}; replication checks or transfers are still in progress"))
-    } else {
-        Finding::fine("copies", detail)
-    }
-}
-
-fn object_store(shown: &Value) -> Option<Finding> {
-    let [there, cached, unsent] = ["bytes", "cached_bytes", "unsent_bytes"].map(|name| bytes(shown[name].as_u64().unwrap_or(0)));
-    let detail = format!("holds {there}, of which {cached} are cached on the local disk; {unsent} are waiting to be uploaded");
-    let remedy = "see the node's log for the reason; the node keeps retrying, and accepts uploads until its disk is full";
-    Some(match shown["failing"].as_bool()? {
-        true => Finding::fault("payloads", format!("the object store is failing; it {detail}"), remedy),
-        false => Finding::fine("payloads", format!("the object store {detail}")),
-    })
-}
-
-fn disk(status: Result<&Value, &CommandError>) -> Finding {
-    let number = |name| status.ok().and_then(|status| status["disk"][name].as_u64());
-    let Some(free) = number("free") else { return Finding::unknown("disk", "the node does not report its free space") };
-    let [reserve, headroom] = ["reserve", "headroom"].map(|name| number(name).unwrap_or(0));
-    let detail = format!("{} free, of which {} are kept for metadata and {} in reserve", bytes(free), bytes(headroom), bytes(reserve));
-    let remedy = "delete blobs, or give the data folder a larger disk; --reserve sets how much stays free";
-    if free <= reserve {
-        Finding::fault("disk", format!("{detail}: uploads are refused, and the node misses writes made at other nodes"), remedy)
-    } else if free <= reserve.saturating_add(headroom) {
-        Finding::fault("disk", format!("{detail}: uploads are refused"), remedy)
-    } else if free < reserve.saturating_mul(2).saturating_add(headroom) {
-        Finding::warning("disk", detail, remedy)
-    } else {
-        Finding::fine("disk", detail)
     }
 }
 
@@ -363,32 +278,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_a_fault_and_an_unknown_one_is_not() {
-        let verdict = |free: u64| disk(Ok(&json!({"disk": {"free": free, "reserve": 100}}))).verdict;
-        assert_eq!([verdict(100), verdict(150), verdict(200)], [Verdict::Fault, Verdict::Warning, Verdict::Fine]);
-        assert_eq!(disk(Ok(&json!({}))).verdict, Verdict::Unknown);
-    }
-
-    #[test]
     fn an_exposed_node_and_unencrypted_keys_are_warnings() {
         let verdicts = |status: Value| [exposed(&status), plain_keys(&status)].map(|found| found.map(|finding| finding.verdict));
         assert_eq!(verdicts(json!({"exposed": true, "plain_keys": 0})), [Some(Verdict::Warning), None]);
         assert_eq!(verdicts(json!({"exposed": false, "plain_keys": 2})), [None, Some(Verdict::Warning)]);
-    }
-
-    #[test]
-    fn damage_that_nobody_mended_is_a_fault() {
-        let verdict = |missing: u64, found: u64| damage(Ok(&json!({"damage": {"missing": missing, "found": found}}))).verdict;
-        assert_eq!([verdict(0, 0), verdict(0, 2), verdict(1, 0)], [Verdict::Fine, Verdict::Warning, Verdict::Fault]);
-        assert_eq!(damage(Ok(&json!({}))).verdict, Verdict::Unknown);
-    }
-
-    #[test]
-    fn a_removed_record_is_a_fault_unless_another_node_can_replace_it() {
-        let verdict = |records: u64, live: u64| {
-            damaged_records(&json!({"damage": {"records": records}, "live_members": live})).map(|finding| finding.verdict)
-        };
-        assert_eq!([verdict(0, 1), verdict(1, 2), verdict(1, 1)], [None, Some(Verdict::Warning), Some(Verdict::Fault)]);
     }
 
     #[test]
@@ -406,8 +299,8 @@ mod tests {
     fn every_fault_has_a_remedy() {
         let error = CommandError::Failed("x".into());
         let mut findings = vec![version(Err(&error))];
-        findings.extend(members::check(Err(&error), Err(&error)));
-        findings.extend(members::exclusion(&json!({"refused": "it was expelled"}), &json!({"members": []})));
+        let refused = Some(gossip_cdn_schema::status::RefusalReason("it was expelled".into()));
+        findings.extend(members::exclusion(&Standing { refused, ..Standing::default() }, &Members::default(), true));
         findings.push(version(Ok(&json!({"version": "0.0.0"}))));
         for finding in &findings {
             assert!(finding.remedy.is_some(), "{finding:?}");

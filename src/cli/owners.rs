@@ -9,12 +9,13 @@ use clap::Args;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::owner::{MAX_NAME, is_name};
+use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::time::Span;
 use serde_json::Value;
 
 use super::address::NodeUrl;
 use super::error::{CommandError, Tally};
-use super::screen::{Screen, entries, table, text_of};
+use super::screen::{Screen, entries, printable, table, text_of};
 use super::shares::is_local;
 use super::{Connection, Outcome};
 
@@ -67,12 +68,15 @@ enum Expelled {
 
 impl Expelled {
     /// The members that are meant; an error if there are none.
-    fn nodes<'a>(&self, known: &'a Value) -> Result<Vec<&'a Value>, CommandError> {
+    fn nodes<'a>(&self, known: &'a Members) -> Result<Vec<&'a MemberResponse>, CommandError> {
         let (field, value) = match self {
             Self::Node(id) => ("id", id.to_string()),
             Self::Guest(name) => ("owner", name.clone()),
         };
-        let nodes = Vec::from_iter(entries(known, "members").filter(|member| member[field] == value));
+        let nodes = Vec::from_iter(known.members.iter().filter(|member| match self {
+            Self::Node(_) => member.id == value,
+            Self::Guest(name) => member.owner.as_ref() == Some(name),
+        }));
         if nodes.is_empty() {
             return Err(CommandError::NotFound(format!("no member has the {field} {value}; see `gossip-cdn members`")));
         }
@@ -105,7 +109,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
     };
     let client = connection.admin().await?;
-    let known: Value = client.json("/members").await?;
+    let known: Members = client.json("/members").await?;
     let answer = client.change(Method::POST, &format!("/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
     let invitation = text_of(&answer, "invitation");
     screen.line(&format!("gossip-cdn node --join {invitation}"))?;
@@ -120,7 +124,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
              machines, restart the node with --listen 0.0.0.0:7701, and create a new invitation.",
         );
     }
-    if key_holders(&known) == 1 {
+    if known.key_holders() == 1 {
         screen.note(BACK_UP);
     }
     match at {
@@ -129,35 +133,15 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     }
 }
 
-/// The node's own entry in its list of members.
-pub(crate) fn own_entry(known: &Value) -> Option<&Value> {
-    entries(known, "members").find(|member| member["self"] == true)
-}
-
-/// Whether a member has been neither forgotten nor expelled.
-pub(crate) fn is_current(member: &Value) -> bool {
-    member["state"] != "forgotten" && member["state"] != "expelled"
-}
-
-/// Whether a member has the same owner as the node that lists it.
-fn is_own(known: &Value, member: &Value) -> bool {
-    own_entry(known).is_some_and(|own| own["owner_number"] == member["owner_number"])
-}
-
-/// How many members have the key of the node's owner.
-pub(crate) fn key_holders(known: &Value) -> usize {
-    entries(known, "members").filter(|member| member["has_owner_key"] == true && is_current(member) && is_own(known, member)).count()
-}
-
 pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection }: ExpelArgs) -> Outcome {
     let client = connection.admin().await?;
-    let known: Value = client.json("/members").await?;
+    let known: Members = client.json("/members").await?;
     let mut nodes = Vec::new();
     for target in &expelled {
         nodes.extend(target.nodes(&known)?);
     }
     let keys: Value = client.json("/-/keys").await?;
-    let ends_keys = nodes.iter().any(|node| is_own(&known, node) && node["state"] != "expelled");
+    let ends_keys = nodes.iter().any(|node| known.is_own(node) && node.state != MemberStatus::Expelled);
     screen.note(&consequences(&nodes, ends_keys.then_some(&keys)));
     if !yes && !screen.confirm("Expel?") {
         return Err(CommandError::Usage("nothing was changed. To expel, run this command again with --yes".into()));
@@ -166,7 +150,8 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
         let (path, done) = match target {
             Expelled::Node(id) => (format!("/members/{id}/expel"), format!("{id} is expelled.")),
             Expelled::Guest(name) => {
-                let numbers: BTreeSet<_> = target.nodes(&known)?.into_iter().map(|node| text_of(node, "owner_number")).collect();
+                let numbers: BTreeSet<_> =
+                    target.nodes(&known)?.into_iter().filter_map(|node| node.owner_number.as_deref().map(printable)).collect();
                 let done = format!(
                     "All nodes of {name} are expelled. The blobs of {name} remain until you delete them; `gossip-cdn ls --all | grep \
                      -e {}` lists them.",
@@ -188,15 +173,17 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
 }
 
 /// What the expulsion of these nodes does. `keys` are the issued keys, if it invalidates them.
-fn consequences(nodes: &[&Value], keys: Option<&Value>) -> String {
-    let row = |value: &Value, fields: [&str; 2]| [String::new()].into_iter().chain(fields.map(|field| text_of(value, field))).collect();
+fn consequences(nodes: &[&MemberResponse], keys: Option<&Value>) -> String {
+    let row = |id: &str, label: &str| vec![String::new(), printable(id), printable(label)];
     let mut text = format!(
         "these nodes will be expelled for good. Their invitations and the shared links that they signed will stop working, but \
          their disks are not erased:\n{}",
-        table(&Vec::from_iter(nodes.iter().map(|node| row(node, ["id", "address"]))))
+        table(&Vec::from_iter(nodes.iter().map(|node| row(&node.id, &node.address))))
     );
     if let Some(keys) = keys {
-        let valid = Vec::from_iter(entries(keys, "keys").filter(|key| key["state"] == "valid").map(|key| row(key, ["id", "name"])));
+        let valid = Vec::from_iter(
+            entries(keys, "keys").filter(|key| key["state"] == "valid").map(|key| row(&text_of(key, "id"), &text_of(key, "name"))),
+        );
         if !valid.is_empty() {
             text += &format!("Your nodes know the secrets of your access keys, so these keys will stop working:\n{}", table(&valid));
         }
@@ -204,7 +191,7 @@ fn consequences(nodes: &[&Value], keys: Option<&Value>) -> String {
     } else {
         text += "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
     }
-    if nodes.iter().any(|node| node["has_owner_key"] == true) {
+    if nodes.iter().any(|node| node.has_owner_key) {
         text += "A node here has its owner's key, with which a thief can invite new nodes of that owner: see docs/security.md.\n";
     }
     text.trim_end().to_owned()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
+use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
 use serde_json::Value;
 
 use super::client::{Client, collect, explain};
@@ -83,6 +84,6 @@ async fn await_majority(client: &Client) -> Result<(), CommandError> {
 async fn check_majority(client: &Client) -> Result<(), CommandError> {
     let response = client.answer(client.read("/readyz?strong").send()).await?;
     let (status, body) = (response.status(), collect(response).await?);
-    let is_drained = client.parse::<Value>(&body).is_ok_and(|problem| problem["type"] == "urn:gossip-cdn:problem:draining");
+    let is_drained = client.parse::<ReadinessProblem>(&body).is_ok_and(|problem| problem.state() == Unreadiness::Draining);
     if status.is_success() || is_drained { Ok(()) } else { Err(CommandError::Failed(explain(status, &body))) }
 }

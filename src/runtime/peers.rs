@@ -38,6 +38,7 @@ use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL, VERSION};
 use gossip_cdn_protocol::{BlobId, Member, NodeId, Version};
+use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
 use gossip_cdn_server::problem;
 use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::{Identity, Store};
@@ -133,8 +134,8 @@ impl Peers {
     pub async fn is_running(&self, from: NodeId, to: &Target) -> bool {
         let url = url(&self.routes, from, to, "/readyz");
         let Ok(answer) = send(self.nodes.get(url), Bytes::new(), SMALL_CALL, MAX_STATUS).await else { return false };
-        let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        problem["type"].as_str().is_none_or(|kind| !kind.ends_with(":stopping") && !kind.ends_with(":catching-up"))
+        let problem = serde_json::from_slice::<ReadinessProblem>(&answer.body);
+        !problem.is_ok_and(|problem| matches!(problem.state(), Unreadiness::Stopping | Unreadiness::CatchingUp))
     }
 
     /// Asks a member for the newest version of a blob whose bytes it has.

@@ -15,6 +15,7 @@ pub mod map;
 pub mod members;
 pub mod messages;
 pub mod placement;
+pub mod readiness;
 pub mod size;
 pub mod status;
 pub mod time;

@@ -6,6 +6,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::readiness::Unreadiness;
 use crate::time::rfc3339;
 
 /// The members of the network and their recent gossip exchanges.
@@ -76,6 +77,8 @@ pub struct Report {
     pub history: Option<Uuid>,
     /// A fingerprint of the member's records. Members with the same fingerprint have the same records.
     pub root: Option<String>,
+    /// Why the member is not ready, or null if it is. A bootstrap node does not know it.
+    pub unready: Option<Unreadiness>,
     /// When the member sent this report (RFC 3339).
     pub reported: Option<String>,
 }

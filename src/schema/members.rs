@@ -1,5 +1,6 @@
 //! Request and response types of the API for membership, invitations and recovery.
 
+use gossip_cdn_protocol::{Member, MemberState};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -12,14 +13,69 @@ pub fn is_node_name(name: &str) -> bool {
 }
 
 /// The membership list.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Members {
     /// The members that this node knows, including itself.
     pub members: Vec<MemberResponse>,
 }
 
+impl Members {
+    /// The entry of the node that sent the list.
+    pub fn own_entry(&self) -> Option<&MemberResponse> {
+        self.members.iter().find(|member| member.is_self)
+    }
+
+    /// Whether a member has the same owner as the node that sent the list.
+    pub fn is_own(&self, member: &MemberResponse) -> bool {
+        self.own_entry().is_some_and(|own| own.owner_number == member.owner_number)
+    }
+
+    /// The members that have been neither forgotten nor expelled.
+    pub fn current(&self) -> impl Iterator<Item = &MemberResponse> {
+        self.members.iter().filter(|member| !matches!(member.state, MemberStatus::Forgotten | MemberStatus::Expelled))
+    }
+
+    /// How many members have the key of the node's owner.
+    pub fn key_holders(&self) -> usize {
+        self.current().filter(|member| member.has_owner_key && self.is_own(member)).count()
+    }
+}
+
+/// The state of a member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberStatus {
+    /// It answers.
+    #[default]
+    Alive,
+    /// It has missed a probe.
+    Suspect,
+    /// It has stopped answering.
+    Dead,
+    /// It was shut down.
+    Left,
+    /// It is not expected to return.
+    Forgotten,
+    /// It may not return.
+    Expelled,
+}
+
+impl From<&Member> for MemberStatus {
+    fn from(member: &Member) -> Self {
+        match member.state {
+            _ if member.is_expelled() => Self::Expelled,
+            MemberState::Alive => Self::Alive,
+            MemberState::Suspect => Self::Suspect,
+            MemberState::Dead => Self::Dead,
+            MemberState::Left => Self::Left,
+            MemberState::Forgotten => Self::Forgotten,
+        }
+    }
+}
+
 /// A member of the network.
-#[derive(Debug, Serialize, ToSchema)]
+// The command line reads this type, so a field that may be absent needs a default.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct MemberResponse {
     /// The member's node id.
     pub id: String,
@@ -27,7 +83,7 @@ pub struct MemberResponse {
     pub address: String,
     /// The ids of the members that relay connections to this one, because it is behind NAT or a firewall. Absent if it
     /// needs no relay.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub relays: Vec<String>,
     /// The name of the member's owner. Present only in a closed network.
@@ -38,15 +94,15 @@ pub struct MemberResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner_number: Option<String>,
     /// True if the member's invitation was used by more nodes than it allowed; otherwise absent.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub overbooked: bool,
     /// True if the member has its owner's key, and so can invite and expel nodes; otherwise absent.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub has_owner_key: bool,
-    /// `alive`, `suspect`, `dead`, `left`, `forgotten` or `expelled`.
-    pub state: &'static str,
+    /// The member's state.
+    pub state: MemberStatus,
     /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
     pub incarnation: u64,
     /// The member's zone (failure domain). Null if it has none, if `copies` is `all`, or if it has been away for so

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use gossip_cdn_protocol::model::admission::NotAdmitted;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::readiness::Unreadiness;
 
 /// The status of a node.
 #[derive(Debug, Serialize, ToSchema)]
@@ -12,21 +15,15 @@ pub struct StatusResponse {
     pub id: String,
     /// The node's name, which is only a label for people.
     pub name: String,
-    /// The node's base URL.
-    pub address: String,
     /// The name of the node's cluster.
     pub cluster: String,
-    /// Whether only invited nodes can join the network.
-    pub closed: bool,
     /// Whether the node is open and listens beyond loopback, so that anybody who reaches it can read, write and delete.
     pub exposed: bool,
-    /// The most recent reason that another node gave for rejecting this node, or null if this node is accepted.
-    pub refused: Option<String>,
-    /// The addresses that have rejected this node in the last two minutes, with their reasons.
-    pub refusals: BTreeMap<String, String>,
-    /// The addresses of members of another closed network that have called in the last two minutes, while this node was
-    /// alone in a network that it created. This node may have lost its data folder. The addresses are not verified.
-    pub foreign_callers: Vec<String>,
+    /// How the node stands with its network.
+    #[serde(flatten)]
+    pub standing: Standing,
+    /// Why `/readyz` fails, or null if the node is ready.
+    pub unready: Option<Unreadiness>,
     /// Whether other members can connect to this node: `direct`, `relayed` (some need a relay), `unreachable`,
     /// `checking`, or `unknown` (no member has called yet).
     pub reachability: &'static str,
@@ -35,8 +32,6 @@ pub struct StatusResponse {
     /// The addresses of members without relays that have called in the last two minutes, and to which this node cannot
     /// connect.
     pub uncallable: Vec<String>,
-    /// The addresses of the members that this node's invitation named.
-    pub entrances: Vec<String>,
     /// The node's software version.
     pub version: &'static str,
     /// The node's incarnation number. It increases when the node restarts or refutes a report that it has failed.
@@ -94,6 +89,35 @@ pub struct StatusResponse {
     pub misbehaviour: Vec<Misbehaved>,
     /// Free space on the disk that contains the data folder, or null if the operating system does not report it.
     pub disk: Option<Disk>,
+}
+
+/// Where a node is, and whether its network accepts it.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Standing {
+    /// The node's base URL.
+    pub address: String,
+    /// Whether only invited nodes can join the network.
+    pub closed: bool,
+    /// The most recent reason that another node gave for rejecting this node, or null if this node is accepted.
+    pub refused: Option<RefusalReason>,
+    /// The addresses that have rejected this node in the last two minutes, with their reasons.
+    pub refusals: BTreeMap<String, RefusalReason>,
+    /// The addresses of members of another closed network that have called in the last two minutes, while this node was
+    /// alone in a network that it created. This node may have lost its data folder. The addresses are not verified.
+    pub foreign_callers: Vec<String>,
+    /// The addresses of the members that this node's invitation named.
+    pub entrances: Vec<String>,
+}
+
+/// Why another node has rejected this one, in that node's words.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct RefusalReason(pub String);
+
+impl RefusalReason {
+    /// Whether it is that reason. Nodes send only the sentence, which gains the HTTP status on its way.
+    pub fn is(&self, reason: NotAdmitted) -> bool {
+        self.0.ends_with(&reason.to_string())
+    }
 }
 
 /// The node's state in the consensus protocol that orders messages. A node has four roles, and each role is in the

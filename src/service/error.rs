@@ -16,6 +16,7 @@ use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::{ContentHash, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
+use gossip_cdn_schema::readiness::Unreadiness;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_store::ListError;
 use rustix::io::Errno;
@@ -232,15 +233,15 @@ impl Error {
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
             Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \
                  was written; try again.".into()),
-            Self::NotAdmitted => (K::Unavailable(1), "not-admitted-yet", "No member of the network has admitted this node yet, so it accepts no writes. Check that \
+            Self::NotAdmitted => (K::Unavailable(1), Unreadiness::NotAdmittedYet.code(), "No member of the network has admitted this node yet, so it accepts no writes. Check that \
                  the node that made the invitation is running and reachable.".into()),
-            Self::Unreachable => (K::Unavailable(10), "unreachable", "No other node can connect to this one, so it accepts no writes: they could not be \
+            Self::Unreachable => (K::Unavailable(10), Unreadiness::Unreachable.code(), "No other node can connect to this one, so it accepts no writes: they could not be \
                  copied. Use another node, and run `gossip-cdn doctor` here.".into()),
-            Self::Unconfirmed => (K::Unavailable(1), "restored", "This node was restored from a backup, and has not caught up with a majority of \
+            Self::Unconfirmed => (K::Unavailable(1), Unreadiness::Restored.code(), "This node was restored from a backup, and has not caught up with a majority of \
                  the voting nodes yet. If this continues, run `gossip-cdn doctor` at this node.".into()),
-            Self::Refused => (K::Unavailable(60), "refused", "The network refuses this node, so it accepts no writes, and its data may be outdated. Use \
+            Self::Refused => (K::Unavailable(60), Unreadiness::Refused.code(), "The network refuses this node, so it accepts no writes, and its data may be outdated. Use \
                  another node, and run `gossip-cdn doctor` at this one for the reason.".into()),
-            Self::Stopped => (K::Unavailable(5), "stopping", "This node is stopping.".into()),
+            Self::Stopped => (K::Unavailable(5), Unreadiness::Stopping.code(), "This node is stopping.".into()),
             Self::Store(_) => (K::Unavailable(5), "storage", "This node's storage failed and is being reopened; try again later. See /healthz for the reason.".into()),
             Self::Internal(_) => (K::Internal, "internal", "An internal error occurred. For details, search the node's log for the request id.".into()),
             Self::Denied(denial) => denial.describe(),
@@ -268,7 +269,7 @@ fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
     let (seconds, code, sentence) = match why {
         Unavailable::NoMajority => (
             1,
-            "no-majority",
+            Unreadiness::NoMajority.code(),
             "This node cannot reach a majority of the voting nodes, which strong buckets and conditional writes require. Try again \
              later or on another node, or run `gossip-cdn doctor`. If most nodes are lost for good, run `gossip-cdn recover`.",
         ),
@@ -284,10 +285,12 @@ fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
             "This node belongs to another history than the rest of its network. Use another node, or run `gossip-cdn doctor`, which \
              shows the `gossip-cdn adopt-history` command for this one.",
         ),
-        Unavailable::CatchingUp => (1, "catching-up", "This node is catching up with the others. Try again soon, or on another node."),
+        Unavailable::CatchingUp => {
+            (1, Unreadiness::CatchingUp.code(), "This node is catching up with the others. Try again soon, or on another node.")
+        }
         Unavailable::DiskFull => (
             5,
-            "behind-full-disk",
+            Unreadiness::BehindFullDisk.code(),
             "This node's disk is too full to follow the latest writes. Use another node, or free some space on this one.",
         ),
         Unavailable::Busy => return (ErrorKind::Busy(1), "busy", "Too many requests are waiting for other nodes; try again later.".into()),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use gossip_cdn_protocol::io::Status;
 use gossip_cdn_protocol::node::{Acceptance, STARTUP_WAIT};
 use gossip_cdn_protocol::{Node, Now, Reachability, Store as _};
+use gossip_cdn_schema::readiness::Unreadiness;
 use gossip_cdn_store::Store;
 
 pub use self::restored::{Unconfirmed, forget_predecessors};
@@ -86,31 +87,31 @@ impl Signs {
         }
     }
 
-    /// Why the node cannot serve current data: a code and a sentence.
-    pub fn obstacle(self) -> Option<(&'static str, String)> {
+    /// Why the node cannot serve current data: the state and a sentence.
+    pub fn obstacle(self) -> Option<(Unreadiness, String)> {
         let is_behind = self.awaits_reconciliation
             || self.is_starting && (self.awaits_news || self.lacks_records)
             || self.lacks_records && !self.is_alone;
-        let refusals =
-            [(self.is_refused, Error::Refused), (self.is_pending, Error::NotAdmitted), (self.is_unreachable, Error::Unreachable)];
-        let (code, why) = if let Some((_, refusal)) = refusals.into_iter().find(|(applies, _)| *applies) {
-            let (_, code, why) = refusal.describe();
-            return Some((code, why));
+        let (state, why) = if self.is_refused {
+            return Some((Unreadiness::Refused, Error::Refused.describe().2));
+        } else if self.is_pending {
+            return Some((Unreadiness::NotAdmittedYet, Error::NotAdmitted.describe().2));
+        } else if self.is_unreachable {
+            return Some((Unreadiness::Unreachable, Error::Unreachable.describe().2));
         } else if self.is_hanging {
-            ("disk-hangs", "The disk of this node has not responded for ten seconds, so its data may be outdated.")
+            (Unreadiness::DiskHangs, "The disk of this node has not responded for ten seconds, so its data may be outdated.")
         } else if self.is_full {
-            ("behind-full-disk", "The disk of this node is too full to apply new writes, so its data may be outdated.")
+            (Unreadiness::BehindFullDisk, "The disk of this node is too full to apply new writes, so its data may be outdated.")
         } else if self.is_unconfirmed {
-            let (_, code, why) = Error::Unconfirmed.describe();
-            return Some((code, why));
+            return Some((Unreadiness::Restored, Error::Unconfirmed.describe().2));
         } else if is_behind {
-            ("catching-up", "This node is catching up with the others.")
+            (Unreadiness::CatchingUp, "This node is catching up with the others.")
         } else if self.awaits_call {
-            ("catching-up", "This node is finding out whether the others can connect to it.")
+            (Unreadiness::CatchingUp, "This node is finding out whether the others can connect to it.")
         } else {
             return None;
         };
-        Some((code, why.to_owned()))
+        Some((state, why.to_owned()))
     }
 }
 

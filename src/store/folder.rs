@@ -120,7 +120,8 @@ pub enum OpenError {
     /// The database does not open.
     #[error(
         "cannot open the database in {}: {reason}; move the folder aside. Then run `gossip-cdn restore BACKUP --data DIR`, or start \
-         with an empty folder, and the node will fetch the data from the other nodes",
+         with an empty folder, and the node will fetch the data from the other nodes (in a closed network, add --join and a new \
+         invitation)",
         .dir.display()
     )]
     Database {

@@ -1,21 +1,19 @@
 //! The checks of the consensus that strong buckets, conditional writes and messages depend on.
 
+use gossip_cdn_schema::members::MemberStatus::{Alive, Expelled, Forgotten, Suspect};
+use gossip_cdn_schema::members::{MemberResponse, Members};
 use serde_json::Value;
 
 use super::Finding;
-use crate::error::CommandError;
-use crate::owners::is_current;
 use crate::screen::entries;
 
 const CHECK: &str = "consensus";
 /// Up to so many nodes create a history by themselves.
 const SELF_FOUNDING: usize = 3;
 
-/// Whether the node belongs to the right history, and a majority of its voters is running.
-pub(super) fn history(status: Result<&Value, &CommandError>, members: Result<&Value, &CommandError>) -> Finding {
-    let (Ok(status), Ok(members)) = (status, members) else {
-        return Finding::unknown(CHECK, "cannot read the node's status or member list");
-    };
+/// Whether the node belongs to the right history, and a majority of its voters is running. `misses_majority` says that
+/// the node has just called them in vain.
+pub(super) fn history(status: &Value, members: &Members, misses_majority: bool) -> Finding {
     let history = &status["history"];
     let (Some(delivered), Some(pending)) = (history["messages"].as_u64(), history["pending"].as_u64()) else {
         return Finding::unknown(CHECK, "the node does not report its history");
@@ -36,7 +34,7 @@ pub(super) fn history(status: Result<&Value, &CommandError>, members: Result<&Va
         let remedy = "strong buckets and conditional writes fail here: run `gossip-cdn adopt-history ID` on this node";
         return Finding::fault(CHECK, detail, remedy);
     }
-    majority(&detail, status, members)
+    majority(&detail, status, members, misses_majority)
 }
 
 /// Warns if there are two voters, because neither may fail.
@@ -47,10 +45,9 @@ pub(super) fn two_voters(status: &Value) -> Option<Finding> {
     (entries(&status["epoch"], "voters").count() == 2).then(|| Finding::warning("voters", detail, remedy))
 }
 
-fn without_history(detail: &str, members: &Value) -> Finding {
+fn without_history(detail: &str, members: &Members) -> Finding {
     let detail = format!("{detail}: the node belongs to no history");
-    let is_member = |member: &&Value| is_current(member);
-    if entries(members, "members").filter(is_member).count() > SELF_FOUNDING {
+    if members.current().count() > SELF_FOUNDING {
         let remedy = "strong buckets and conditional writes fail, and messages stay pending. A new node joins the history of the others \
             within seconds; if no node has one, run `gossip-cdn recover` on one node";
         return Finding::fault(CHECK, detail, remedy);
@@ -60,19 +57,21 @@ fn without_history(detail: &str, members: &Value) -> Finding {
     Finding::warning(CHECK, detail, remedy)
 }
 
-fn majority(detail: &str, status: &Value, members: &Value) -> Finding {
+fn majority(detail: &str, status: &Value, members: &Members, misses_majority: bool) -> Finding {
     let (epoch, history) = (&status["epoch"], &status["history"]);
-    let votes = |member: &Value| entries(epoch, "voters").any(|voter| *voter == member["id"]);
-    let count = |state: &str| entries(members, "members").filter(|member| member["state"] == state && votes(member)).count();
-    let (all, alive, suspect) = (entries(epoch, "voters").count(), count("alive"), count("suspect"));
+    let votes = |member: &MemberResponse| entries(epoch, "voters").any(|voter| *voter == member.id);
+    let count = |state| members.members.iter().filter(|member| member.state == state && votes(member)).count();
+    let (all, alive, suspect) = (entries(epoch, "voters").count(), count(Alive), count(Suspect));
     let detail = format!("{detail}; {alive} of {all} voters alive");
-    if alive + suspect <= all / 2 {
-        let remedy = "restart the voting nodes that are down: until a majority is running, strong buckets and conditional writes fail, \
-            and messages stay pending. If their disks are lost, run `gossip-cdn recover` on one of the remaining nodes";
+    // A node that hears nobody is slow to declare the others dead.
+    if alive + suspect <= all / 2 || alive <= all / 2 && misses_majority {
+        let remedy = "restart the voting nodes that are down; if they are running, this node is cut off from them, so check the network \
+            and the firewalls. Until a majority answers, strong buckets and conditional writes fail, and messages stay pending. If \
+            their disks are lost, run `gossip-cdn recover` on one of the remaining nodes";
         Finding::fault(CHECK, detail, remedy)
     } else if history["full"] == true {
         let detail = format!("{detail}; the node's disk is too full to apply new writes, so strong buckets fail here");
-        Finding::fault(CHECK, detail, "delete blobs, or give the data folder a larger disk")
+        Finding::fault(CHECK, detail, super::storage::FREE_DISK)
     } else if history["no_source"] == true {
         let detail = format!("{detail}; the node must catch up, but no live node has all writes, so strong buckets fail here");
         Finding::fault(CHECK, detail, "start the nodes that are down; if their disks are lost, run `gossip-cdn recover`")
@@ -88,7 +87,7 @@ fn majority(detail: &str, status: &Value, members: &Value) -> Finding {
     } else if status["synchronised"] == false {
         Finding::unknown(CHECK, format!("{detail}; the node is fetching the writes and messages that it missed"))
     } else if alive < all && alive <= all / 2 + 1 {
-        let remedy = if alive + count("forgotten") + count("expelled") == all {
+        let remedy = if alive + count(Forgotten) + count(Expelled) == all {
             "wait: a node that was removed loses its vote after it has been offline for a minute"
         } else {
             "start the voters that are down. If one is permanently gone, run `gossip-cdn forget ID` so that it can be replaced"
@@ -110,16 +109,32 @@ fn fork(fork: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use gossip_cdn_schema::members::MemberStatus::{self, Dead};
     use serde_json::json;
 
     use super::*;
     use crate::doctor::Verdict;
 
+    fn members(states: &[(&str, MemberStatus)]) -> Members {
+        let member = |&(id, state): &(&str, _)| MemberResponse { id: id.into(), state, ..MemberResponse::default() };
+        Members { members: states.iter().map(member).collect() }
+    }
+
+    #[test]
+    fn suspected_voters_are_a_fault_if_no_majority_answers() {
+        let status = json!({"epoch": {"history": "h", "voters": ["a", "b", "c"]}, "history": {"messages": 0, "pending": 0}});
+        let verdict = |state, misses_majority| history(&status, &members(&[("a", Alive), ("b", state)]), misses_majority).verdict;
+        assert_eq!(
+            [verdict(Suspect, true), verdict(Suspect, false), verdict(Alive, true)],
+            [Verdict::Fault, Verdict::Unknown, Verdict::Warning]
+        );
+    }
+
     #[test]
     fn a_fork_is_a_fault_that_names_node_slot_and_ballot() {
         let forks = json!([{"node": "a", "slot": 7, "ballot": 2, "coordinator": "c"}, {"node": "b", "slot": null}]);
         let status = json!({"epoch": {"history": "h"}, "history": {"messages": 7, "pending": 0, "forks": forks}});
-        let finding = history(Ok(&status), Ok(&json!({})));
+        let finding = history(&status, &Members::default(), false);
         let said = "node a and this node have different messages in slot 7 (this node's messages came from coordinator c, in ballot 2); \
              node b and this node have different messages in a slot";
         assert!(finding.verdict == Verdict::Fault && finding.detail.ends_with(said), "{finding:?}");
@@ -127,16 +142,15 @@ mod tests {
 
     #[test]
     fn messages_that_wait_for_something_are_told() {
-        let [a, b, c, d] = [1, 2, 3, 4].map(|number| uuid::Builder::from_custom_bytes([number; 16]).into_uuid());
-        let member = |id, state| json!({"id": id, "state": state, "address": "http://a", "incarnation": 1});
-        let members = json!({"members": [member(a, "alive"), member(b, "alive"), member(c, "dead"), member(d, "suspect")]});
-        let judged = |id: Value, voters: &[uuid::Uuid], apart: &[&str], synchronised: bool| {
+        let [a, b, c, d] = ["a", "b", "c", "d"];
+        let members = members(&[(a, Alive), (b, Alive), (c, Dead), (d, Suspect)]);
+        let judged = |id: Value, voters: &[&str], apart: &[&str], synchronised: bool| {
             let status = json!({
                 "epoch": {"history": id, "voters": voters},
                 "history": {"messages": 7, "pending": 2, "apart": apart},
                 "synchronised": synchronised,
             });
-            history(Ok(&status), Ok(&members))
+            history(&status, &members, false)
         };
         for (finding, verdict) in [
             (judged(json!("h"), &[a, b], &[], true), Verdict::Fine),
@@ -148,7 +162,7 @@ mod tests {
             (judged(json!("h"), &[a, c, d], &["g"], true), Verdict::Unknown),
             (judged(json!("h"), &[c, d], &[], true), Verdict::Fault),
             (judged(Value::Null, &[], &[], false), Verdict::Fault),
-            (history(Ok(&json!({})), Ok(&members)), Verdict::Unknown),
+            (history(&json!({}), &members, false), Verdict::Unknown),
         ] {
             assert_eq!(finding.verdict, verdict, "{finding:?}");
             assert_eq!(finding.remedy.is_some(), matches!(verdict, Verdict::Warning | Verdict::Fault), "{finding:?}");
@@ -158,21 +172,21 @@ mod tests {
     #[test]
     fn a_voter_that_is_forgotten_already_only_needs_time() {
         let status = json!({"epoch": {"history": "h", "voters": ["a", "b", "c"]}, "history": {"messages": 0, "pending": 0}});
-        for (state, remedy) in [("dead", "start the voters"), ("forgotten", "wait"), ("expelled", "wait")] {
-            let members = json!({"members": [{"id": "a", "state": "alive"}, {"id": "b", "state": "alive"}, {"id": "c", "state": state}]});
-            assert!(history(Ok(&status), Ok(&members)).remedy.unwrap().starts_with(remedy), "{state}");
+        for (state, remedy) in [(Dead, "start the voters"), (Forgotten, "wait"), (Expelled, "wait")] {
+            let members = members(&[("a", Alive), ("b", Alive), ("c", state)]);
+            assert!(history(&status, &members, false).remedy.unwrap().starts_with(remedy), "{state:?}");
         }
     }
 
     #[test]
     fn each_state_that_stops_strong_buckets_names_its_remedy() {
-        let members = |count: usize| json!({"members": vec![json!({"id": "a", "state": "alive"}); count]});
+        let members = |count: usize| members(&vec![("a", Alive); count]);
         let judged = |id: Value, voters: &[&str], flag: &str, count| {
             let status = json!({
                 "epoch": {"history": id, "voters": voters},
                 "history": {"messages": 0, "pending": 0, "apart": ["g"], flag: true},
             });
-            history(Ok(&status), Ok(&members(count)))
+            history(&status, &members(count), false)
         };
         for (finding, verdict, remedy) in [
             (judged(Value::Null, &[], "", 3), Verdict::Warning, "--found"),

@@ -19,7 +19,8 @@ pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Find
     Some(if files.lost > 0 {
         Finding::fault(CHECK, detail, format!("`gossip-cdn ls --lost` lists the lost files; {REPLACE_LOST}"))
     } else if files.unavailable > 0 {
-        let remedy = "start the nodes that are down, because they may have the only copies; `gossip-cdn ls --lost` lists the files";
+        let remedy = "start the nodes that are down, because they may have the only copies; `gossip-cdn ls --lost` lists the files. If \
+            these nodes are gone for good, run `gossip-cdn forget ID --yes`";
         Finding::fault(CHECK, detail, remedy)
     } else if files.under_replicated > 0 {
         let remedy = "`gossip-cdn ls --at-risk` lists the files. Start the nodes that are down, or run `gossip-cdn forget ID` if they are \

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use gossip_cdn_schema::members::Members;
 use serde_json::Value;
 
 use super::Finding;
-use crate::owners::is_current;
 use crate::screen::{entries, text_of};
 
 const CHECK: &str = "connections";
 
 /// The findings for a node that is inside its network. A node that is alone has none.
-pub(super) fn check(status: &Value, known: &Value) -> Vec<Finding> {
+pub(super) fn check(status: &Value, known: &Members) -> Vec<Finding> {
     [own(status, known), uncallable(status), single_relay(known)].into_iter().flatten().collect()
 }
 
@@ -20,13 +20,13 @@ fn texts<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a str> {
 }
 
 /// The addresses of the members with these ids.
-fn addresses<'a>(known: &Value, ids: impl Iterator<Item = &'a str>) -> String {
-    let address = |id| entries(known, "members").find(|member| member["id"] == id).map(|member| text_of(member, "address"));
+fn addresses<'a>(known: &Members, ids: impl Iterator<Item = &'a str>) -> String {
+    let address = |id: &str| known.members.iter().find(|member| member.id == id).map(|member| member.address.as_str());
     Vec::from_iter(ids.filter_map(address)).join(", ")
 }
 
 /// How the others connect to this node.
-fn own(status: &Value, known: &Value) -> Option<Finding> {
+fn own(status: &Value, known: &Members) -> Option<Finding> {
     let (address, blocked) = (text_of(status, "address"), addresses(known, texts(status, "blocked_callers")));
     let open_up =
         "open this node's port in the firewall or forward it on the router, and set --advertise to the address that others must use";
@@ -45,12 +45,12 @@ fn own(status: &Value, known: &Value) -> Option<Finding> {
         }
         "checking" => Finding::unknown(CHECK, "the node is still finding out whether other members can connect to it"),
         "relayed" => {
-            let me = entries(known, "members").find(|member| member["self"] == true)?;
+            let me = known.own_entry()?;
             Finding::fine(
                 CHECK,
                 format!(
                     "this node is behind NAT or a firewall; members connect through a relay: {}",
-                    addresses(known, texts(me, "relays"))
+                    addresses(known, me.relays.iter().map(String::as_str))
                 ),
             )
         }
@@ -72,10 +72,9 @@ fn uncallable(status: &Value) -> Option<Finding> {
 }
 
 /// Whether all hidden members depend on one node.
-fn single_relay(known: &Value) -> Option<Finding> {
-    let current = || entries(known, "members").filter(|member| is_current(member));
-    let relays: BTreeSet<&str> = current().flat_map(|member| texts(member, "relays")).collect();
-    let reachable = current().filter(|member| member["relays"].is_null()).count();
+fn single_relay(known: &Members) -> Option<Finding> {
+    let relays: BTreeSet<&str> = known.current().flat_map(|member| &member.relays).map(String::as_str).collect();
+    let reachable = known.current().filter(|member| member.relays.is_empty()).count();
     (relays.len() == 1 && reachable == 1).then(|| {
         let only = addresses(known, relays.into_iter());
         let detail = format!("only {only} accepts connections from all members, so strong writes and new copies depend on it");
@@ -92,14 +91,14 @@ mod tests {
 
     #[test]
     fn a_hidden_node_is_fine_unless_no_relay_helps_and_one_relay_is_a_risk() {
-        let member = |id: &str, relays: Value| json!({"id": id, "address": format!("http://{id}"), "self": id == "home", "relays": relays});
+        let member = |id: &str, relays: Value| json!({"id": id, "address": format!("http://{id}"), "self": id == "home", "relays": relays, "state": "alive", "incarnation": 1, "voter": true});
         let verdicts = |reachability: &str, members: &[Value]| {
             let status = json!({"reachability": reachability, "blocked_callers": ["a"], "address": "http://home"});
-            let findings = check(&status, &json!({"members": members}));
+            let findings = check(&status, &serde_json::from_value(json!({"members": members})).unwrap());
             assert!(findings.iter().all(|finding| finding.detail.contains("http://a")), "{findings:?}");
             Vec::from_iter(findings.into_iter().map(|finding| finding.verdict))
         };
-        let members = [member("home", json!(["a"])), member("a", Value::Null), member("b", Value::Null)];
+        let members = [member("home", json!(["a"])), member("a", json!([])), member("b", json!([]))];
         assert_eq!(verdicts("relayed", &members), [Verdict::Fine]);
         assert_eq!(verdicts("relayed", &members[..2]), [Verdict::Fine, Verdict::Warning]);
         assert_eq!([verdicts("unreachable", &members), verdicts("direct", &members)], [[Verdict::Fault]; 2]);

@@ -101,7 +101,7 @@ async fn describe(service: &Service, views: &[MemberView]) -> Result<Vec<MemberR
         owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
         overbooked: overbooked.contains(&member.id),
         has_owner_key: member.has_owner_key(),
-        state: member.shown_state(),
+        state: member.into(),
         incarnation: member.incarnation,
         zone: zone_of(&placement, member.id),
         voter: voters.contains(&member.id),

@@ -7,7 +7,9 @@ use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::{self, Status};
 use gossip_cdn_runtime::peers::reports::Said;
 use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView, Report};
+use gossip_cdn_schema::readiness::Unreadiness;
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::Service;
 use tokio::time::Instant;
 
@@ -21,11 +23,17 @@ use crate::{NO_STORE, State};
 /// for the longest time. The field `reported` shows when each member responded.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members, and this node's gossip exchanges in the last minute", body = Map)))]
 #[get("/network")]
-pub(crate) async fn network(_may: MayRead, service: Data<Service>, state: Data<State>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn network(
+    _may: MayRead,
+    service: Data<Service>,
+    ready: Data<Ready>,
+    state: Data<State>,
+) -> Result<HttpResponse, HttpError> {
     let members = service.driver.members().await?;
     let mut said = state.reports.survey(service.store.identity().id, &service.peers, &members).await;
     let status = service.driver.status().await?;
-    said.insert(status.id, (own(&service, &status), Instant::now()));
+    let unready = super::readiness::obstacle(&ready, &service, &state).await?.map(|(state, _)| state);
+    said.insert(status.id, (own(&service, &status, unready), Instant::now()));
     let now = (service.wall)();
     let nodes = members.iter().map(|member| shown(member, said.get(&member.member.id), now)).collect();
     let exchanges = service.driver.exchanged().into_iter().map(|(from, to, at)| Exchange::new(from, to, before(now, at.elapsed())));
@@ -33,7 +41,7 @@ pub(crate) async fn network(_may: MayRead, service: Data<Service>, state: Data<S
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(map))
 }
 
-fn own(service: &Service, status: &Status) -> Report {
+fn own(service: &Service, status: &Status, unready: Option<Unreadiness>) -> Report {
     Report {
         name: Some(service.settings.name.clone()),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
@@ -44,6 +52,7 @@ fn own(service: &Service, status: &Status) -> Report {
         messages: Some(status.history.delivered),
         history: status.history.founding.map(|founding| founding.id),
         root: Some(status.root.to_string()),
+        unready,
         reported: None,
     }
 }

@@ -7,6 +7,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::io::Barrier;
 use gossip_cdn_runtime::gossip;
+use gossip_cdn_schema::readiness::Unreadiness;
 use gossip_cdn_server::endpoints::{self, Ready};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
@@ -52,22 +53,27 @@ pub(super) async fn check(ready: &Ready, service: &Service, state: &State) -> Re
 }
 
 async fn check_with(needs_majority: bool, ready: &Ready, service: &Service, state: &State) -> Result<(), HttpError> {
-    let not_ready = |code, why| HttpError(endpoints::not_ready(code, why));
-    if service.shutdown.has_begun() {
-        return Err(Error::Stopped.into());
-    }
-    ready.check().map_err(|why| not_ready("not-ready", why))?;
-    let signs = service.readiness(state.started.elapsed()).await?;
-    if let Some((code, why)) = signs.obstacle() {
-        return Err(not_ready(code, why));
-    }
-    if needs_majority {
+    let obstacle = obstacle(ready, service, state).await?;
+    // A drain is reported last, so that it tells `gossip-cdn recover` that the node is otherwise well.
+    if needs_majority && matches!(obstacle, None | Some((Unreadiness::Draining, _))) {
         service.driver.barrier(Barrier::Quorum).await?;
     }
-    // This comes last, so that it tells `gossip-cdn recover` that the node is otherwise well.
-    if signs.is_draining {
-        let why = "This node is drained, so it accepts no uploads. Run `gossip-cdn drain --undo`, or remove --space 0 if it has that flag.";
-        return Err(not_ready("draining", why.to_owned()));
+    match obstacle {
+        None => Ok(()),
+        Some((Unreadiness::Stopping, _)) => Err(Error::Stopped.into()),
+        Some((state, why)) => Err(HttpError(endpoints::not_ready(state.code(), why))),
     }
-    Ok(())
+}
+
+/// Why the plain check fails, if it does: the state and a sentence.
+pub(super) async fn obstacle(ready: &Ready, service: &Service, state: &State) -> Result<Option<(Unreadiness, String)>, Error> {
+    if service.shutdown.has_begun() {
+        return Ok(Some((Unreadiness::Stopping, Error::Stopped.describe().2)));
+    }
+    if let Err(why) = ready.check() {
+        return Ok(Some((Unreadiness::StoreFailed, why)));
+    }
+    let signs = service.readiness(state.started.elapsed()).await?;
+    let drained = "This node is drained, so it accepts no uploads. Run `gossip-cdn drain --undo`, or remove --space 0 if it has that flag.";
+    Ok(signs.obstacle().or_else(|| signs.is_draining.then(|| (Unreadiness::Draining, drained.to_owned()))))
 }

@@ -10,9 +10,10 @@ use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
 use gossip_cdn_protocol::{NodeId, StoreError};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::status::{
-    Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, Misbehaved, StatusResponse, TransactionResponse,
+    Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, Misbehaved, RefusalReason, Standing, StatusResponse, TransactionResponse,
 };
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_store::{Store, TrafficCounts};
@@ -76,6 +77,18 @@ fn history(told: &HistoryStatus, store: &Store) -> Result<HistoryResponse, Store
     })
 }
 
+fn standing(service: &Service, told: &Status) -> Standing {
+    let credentials = service.store.identity().node_credentials;
+    Standing {
+        address: service.settings.address.clone(),
+        closed: credentials.is_some(),
+        refused: told.refused.clone().map(RefusalReason),
+        refusals: told.refusals.iter().map(|(address, why)| (address.clone(), RefusalReason(why.clone()))).collect(),
+        foreign_callers: told.foreign_callers.clone(),
+        entrances: credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address).collect(),
+    }
+}
+
 fn damage(store: &Store) -> Damage {
     let counts = store.damage();
     let missing = store.usage().damaged;
@@ -112,6 +125,7 @@ pub(crate) async fn status(
     may_write: Option<MayCreate>,
     request: HttpRequest,
     service: Data<Service>,
+    ready: Data<Ready>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
     // Other members may read the status too. They authenticate with their node keys.
@@ -123,20 +137,16 @@ pub(crate) async fn status(
     let told = service.driver.status().await?;
     let usage = service.store.usage();
     let misbehaviour = misbehaviour(&state, &told);
-    let entrances = service.store.identity().node_credentials.into_iter().flat_map(|credentials| credentials.entrances);
+    let standing = standing(&service, &told);
     let answer = StatusResponse {
         id: told.id.to_string(),
         name: service.settings.name.clone(),
-        address: service.settings.address.clone(),
         cluster: told.cluster,
-        refused: told.refused,
-        refusals: told.refusals,
-        foreign_callers: told.foreign_callers,
+        standing,
+        unready: super::readiness::obstacle(&ready, &service, &state).await?.map(|(state, _)| state),
         reachability: told.reachability.name(),
         blocked_callers: told.blocked_callers.iter().map(ToString::to_string).collect(),
         uncallable: told.uncallable,
-        entrances: entrances.map(|entrance| entrance.address).collect(),
-        closed: service.store.identity().node_credentials.is_some(),
         exposed: service.settings.is_exposed,
         version: env!("CARGO_PKG_VERSION"),
         incarnation: told.incarnation,

@@ -19,6 +19,7 @@ use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_schema::map::Report;
 use gossip_cdn_schema::members::is_node_name;
+use gossip_cdn_schema::readiness::Unreadiness;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -100,6 +101,7 @@ fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
         wanted: u64,
         history: Messages,
         epoch: Epoch,
+        unready: Option<Unreadiness>,
     }
     #[derive(Deserialize)]
     struct Messages {
@@ -109,7 +111,7 @@ fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
     struct Epoch {
         history: Option<Uuid>,
     }
-    let Status { id: said, name, program, payload_bytes, root, wanted, history, epoch } = serde_json::from_slice(body).ok()?;
+    let Status { id: said, name, program, payload_bytes, root, wanted, history, epoch, unready } = serde_json::from_slice(body).ok()?;
     (said == id && program.is_plain()).then(|| Report {
         name: name.filter(|name| is_node_name(name)),
         version: Some(program.version),
@@ -120,6 +122,7 @@ fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
         messages: Some(history.messages),
         history: epoch.history,
         root: Some(root.to_string()),
+        unready,
         reported: None,
     })
 }

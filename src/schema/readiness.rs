@@ -1,0 +1,99 @@
+//! The states in which `GET /readyz` fails.
+
+use serde::de::IntoDeserializer as _;
+use serde::de::value::{Error, StrDeserializer};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Why a node is not ready. Each state is also the code of a problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Unreadiness {
+    /// It may lack writes, and is fetching them.
+    CatchingUp,
+    /// No member has answered its invitation.
+    NotAdmittedYet,
+    /// Its network refuses it.
+    Refused,
+    /// No member can connect to it.
+    Unreachable,
+    /// It was restored from a backup, and has not caught up with a majority of the voters.
+    Restored,
+    /// Its store has failed, and is being reopened.
+    #[serde(rename = "not-ready")]
+    StoreFailed,
+    /// Its disk does not respond.
+    DiskHangs,
+    /// Its disk has no room for records.
+    BehindFullDisk,
+    /// It gives no space.
+    Draining,
+    /// It is about to stop.
+    Stopping,
+    /// It cannot reach a majority of the voters. Only `/readyz?strong` checks this.
+    NoMajority,
+    /// A state that this release does not know.
+    #[serde(other)]
+    Other,
+}
+
+impl Unreadiness {
+    /// The code of the problem.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::CatchingUp => "catching-up",
+            Self::NotAdmittedYet => "not-admitted-yet",
+            Self::Refused => "refused",
+            Self::Unreachable => "unreachable",
+            Self::Restored => "restored",
+            Self::StoreFailed => "not-ready",
+            Self::DiskHangs => "disk-hangs",
+            Self::BehindFullDisk => "behind-full-disk",
+            Self::Draining => "draining",
+            Self::Stopping => "stopping",
+            Self::NoMajority => "no-majority",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// The body of a failed check.
+#[derive(Debug, Deserialize)]
+pub struct ReadinessProblem {
+    r#type: String,
+}
+
+impl ReadinessProblem {
+    /// The state that the problem names.
+    pub fn state(&self) -> Unreadiness {
+        let code: StrDeserializer<'_, Error> = self.r#type.strip_prefix("urn:gossip-cdn:problem:").unwrap_or_default().into_deserializer();
+        Unreadiness::deserialize(code).unwrap_or(Unreadiness::Other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Unreadiness::*;
+    use super::*;
+
+    #[test]
+    fn a_problem_names_a_state_by_its_whole_type() {
+        let state = |r#type: String| ReadinessProblem { r#type }.state();
+        for known in [
+            CatchingUp,
+            NotAdmittedYet,
+            Refused,
+            Unreachable,
+            Restored,
+            StoreFailed,
+            DiskHangs,
+            BehindFullDisk,
+            Draining,
+            Stopping,
+            NoMajority,
+        ] {
+            assert_eq!(state(format!("urn:gossip-cdn:problem:{}", known.code())), known);
+        }
+        assert_eq!(["urn:gossip-cdn:problem:new", "urn:proxy:stopping"].map(|other| state(other.to_owned())), [Other; 2]);
+    }
+}
