@@ -71,6 +71,12 @@ class Node:
             self._environment |= {"LD_PRELOAD": _libfaketime(), "FAKETIME_TIMESTAMP_FILE": self._clock}
             self._environment |= {"FAKETIME_CACHE_DURATION": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
+    def use_small_disk(self, mib):
+        """Call it before the first start. The folder is a link to the disk, so that the cluster can remove it."""
+        disk = tempfile.mkdtemp(dir="/run")
+        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={mib}m", "tmpfs", disk], check=True)
+        self.data.symlink_to(disk)
+
     def start(self, *flags):
         """Returns when the node listens, which may be before it is ready."""
         command = self.host.command(self.binary, "node", "--listen", self.authority, "--data", self.data, *flags)
@@ -125,13 +131,13 @@ class Node:
         members = json.loads(self.ask("GET", "/members").body)["members"]
         return next((known["state"] for known in members if known["id"] == member), None)
 
-    def command(self, *words):
-        """Runs the command line as the operator."""
+    def command(self, *words, **variables):
+        """Runs the command line as the operator, with these further environment variables."""
         line = [self.binary, *words, "--node", f"http://{self.authority}"]
-        return subprocess.run(line, capture_output=True, text=True, env={"HOME": self.data.parent, **self.credentials})
+        return subprocess.run(line, capture_output=True, text=True, env={"HOME": self.data.parent, **self.credentials, **variables})
 
-    def output(self, *words):
-        ended = self.command(*words)
+    def output(self, *words, **variables):
+        ended = self.command(*words, **variables)
         expect(ended.returncode == 0, f"{words} at node {self.number} exited with {ended.returncode}: {ended.stdout}{ended.stderr}")
         return ended.stdout
 

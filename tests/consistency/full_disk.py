@@ -9,9 +9,7 @@
 
 import itertools
 import json
-import os
 import random
-import subprocess
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -157,11 +155,7 @@ def main():
     parser.add_argument("--disk", type=int, default=256, help="the size of the small disk in MiB")
     arguments = parser.parse_args()
     cluster = Cluster(Network().add_hosts(3), arguments.binary)
-    # The folder of the last node is a link to its disk, so that the cluster can remove its folder.
-    disk = "/run/small"
-    os.mkdir(disk)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={arguments.disk}m", "tmpfs", disk], check=True)
-    cluster.nodes[-1].data.symlink_to(disk)
+    cluster.nodes[-1].use_small_disk(arguments.disk)
     with cluster:
         play(cluster.nodes, arguments.seconds, arguments.rate)
 
