@@ -160,6 +160,7 @@ impl Registry {
         remember_exchanges(&mut exchanges, now, exchanged);
         let (version, blobs) = program.map(|program| (program.version, program.blobs)).unzip();
         let report = Report {
+            protocol: None,
             name: None,
             version,
             blobs,

@@ -9,7 +9,7 @@ use actix_web::web::{Bytes, Data, Json, Payload, PayloadConfig};
 use actix_web::{FromRequest as _, HttpMessage, HttpRequest, HttpResponse, get, post};
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_protocol::model::horizon::Horizon;
-use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Join, Program, SMALL_CALL, VERSION};
+use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Join, Program, SMALL_CALL, VERSION, check_version};
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::problem::Problem;
@@ -132,8 +132,8 @@ fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, netwo
     let malformed =
         |why: &dyn std::fmt::Display| Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("Invalid join request: {why}."));
     let head: EnvelopeHead = serde_json::from_slice(&body).map_err(|error| malformed(&error))?;
-    if head.version != VERSION {
-        let detail = format!("This bootstrap node uses version {VERSION} of the protocol, but the request uses version {}.", head.version);
+    if let Err(error) = check_version(head.version) {
+        let detail = format!("The bootstrap node refuses the request: {error}.");
         return Err(Problem::new(StatusCode::UPGRADE_REQUIRED, "version", detail).header("Upgrade", format_args!("gossip-cdn/{VERSION}")));
     }
     if head.cluster != cluster {

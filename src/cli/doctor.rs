@@ -9,6 +9,7 @@ mod members;
 mod reachability;
 mod readiness;
 mod storage;
+mod versions;
 
 use std::time::Duration;
 
@@ -144,7 +145,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
 async fn inspect_network(client: &Client, status: &Value) -> Result<Vec<Finding>, CommandError> {
     let standing = Standing::deserialize(status).map_err(|error| CommandError::Failed(format!("cannot read the status: {error}")))?;
     let (known, map): (Members, Value) = (client.json("/members").await?, client.json("/network").await?);
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(versions::check(status, &map));
     if let Some(finding) = members::exclusion(&standing, &known, status["blobs"] != 0) {
         // To such a node the voters seem to be lost, and the advice to recover or to create a history would do harm.
         findings.push(finding);
@@ -153,7 +154,9 @@ async fn inspect_network(client: &Client, status: &Value) -> Result<Vec<Finding>
     findings.extend(members::check(&standing, &known));
     findings.extend(reachability::check(status, &known));
     findings.extend(readiness::of_members(&known, &map));
-    findings.push(consensus::history(status, &known, readiness::misses_majority(client, &known).await));
+    if !versions::has_incompatible_voter(status) {
+        findings.push(consensus::history(status, &known, readiness::misses_majority(client, &known).await));
+    }
     Ok(findings)
 }
 
@@ -254,7 +257,7 @@ fn bootstraps(status: Result<&Value, &CommandError>) -> Vec<Finding> {
             "bootstrap",
             format!("the node could not register at {address}; it will retry within a minute"),
             "new nodes need the bootstrap node to join: run `gossip-cdn bootstrap` at that address with the same \
-             --cluster, or correct --bootstrap",
+             release and --cluster, or correct --bootstrap",
         ),
         None => Finding::unknown("bootstrap", format!("the node has not registered at {address} yet")),
     };

@@ -22,11 +22,12 @@ const WATCH: Duration = Duration::from_secs(1);
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
 /// What `status` shows without `--all`.
-const BRIEF: [&str; 13] = [
+const BRIEF: [&str; 14] = [
     "name",
     "address",
     "id",
     "version",
+    "protocol",
     "uptime",
     "live_members",
     "blobs",
@@ -137,12 +138,12 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
     }
 }
 
-/// The membership list, with the name and the version that each member has reported to the node.
+/// The membership list, with the name and the versions that each member has reported to the node.
 async fn named_members(client: &Client) -> Result<Value, CommandError> {
     let (map, mut found): (Value, Value) = (client.json("/network").await?, client.json("/members").await?);
     for member in found.get_mut("members").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
         let report = entries(&map, "nodes").find(|node| node.get("id") == member.get("id")).unwrap_or(&Value::Null);
-        member.extend(["name", "version"].map(|field| (field.to_owned(), report[field].clone())));
+        member.extend(["name", "version", "protocol"].map(|field| (field.to_owned(), report[field].clone())));
     }
     Ok(found)
 }
@@ -177,7 +178,7 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
 }
 
 fn rows(found: &Value) -> String {
-    let fields = ["id", "name", "address", "state", "version", "zone", "voter", "last_seen", "owner"];
+    let fields = ["id", "name", "address", "state", "version", "protocol", "zone", "voter", "last_seen", "owner"];
     let cell = |member: &Value, field: &str| match member[field].as_bool() {
         Some(flag) => if flag { "yes" } else { "no" }.to_owned(),
         None if member[field].is_null() => "-".to_owned(),

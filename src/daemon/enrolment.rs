@@ -100,7 +100,7 @@ async fn ask(config: &NodeConfig, address: &str) -> Result<Invitation, StartErro
     Box::pin(ask_for_invitation(address, &password, &config.cluster)).await.map_err(|error| match error {
         EnrolmentError::System(error) => StartError::System(error),
         EnrolmentError::WrongKey(_) => StartError::Config(format!("--join: {error} (this node reads them from {})", key.source)),
-        EnrolmentError::Refused(..) => StartError::Config(format!("--join: {error}")),
+        EnrolmentError::Refused(..) | EnrolmentError::Incompatible(..) => StartError::Config(format!("--join: {error}")),
     })
 }
 

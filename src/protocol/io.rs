@@ -32,7 +32,7 @@ use crate::model::summary::Root;
 use crate::model::time::WallTime;
 use crate::model::version::VersionId;
 use crate::store::Missing;
-use crate::wire::{Answer, Envelope, Heartbeat, Introduction, Join, Request};
+use crate::wire::{Answer, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
 
 /// What happens to a node.
 #[derive(Debug, Clone)]
@@ -98,8 +98,10 @@ pub enum CallError {
     AnotherNode(NodeId),
     /// The node is there but asks the caller to come back later.
     Busy,
-    /// The node refused: another cluster, another protocol version.
+    /// The node refused, for example because it belongs to another cluster.
     Refused(String),
+    /// The node's protocol version does not work with this node's.
+    Incompatible(Incompatible),
     /// The node sent something that is not an answer.
     Malformed(String),
 }
@@ -115,14 +117,9 @@ pub enum Refusal {
         /// The sender's cluster.
         theirs: String,
     },
-    /// This node does not speak that protocol version.
-    #[error("this node uses protocol version {ours}, but the message has version {theirs}")]
-    UnknownVersion {
-        /// This node's version.
-        ours: u32,
-        /// The sender's version.
-        theirs: u32,
-    },
+    /// The sender's protocol version does not work with this node's.
+    #[error(transparent)]
+    Incompatible(Incompatible),
     /// The body of the request breaks a rule.
     #[error("{0}")]
     Malformed(String),
@@ -414,6 +411,8 @@ pub struct Status {
     pub refused: Option<String>,
     /// The addresses that have recently refused this node, and why. The rest of the network may accept it.
     pub refusals: BTreeMap<String, String>,
+    /// The members whose protocol version did not work with this node's at their last response, and that version.
+    pub incompatible: BTreeMap<NodeId, u32>,
     /// The addresses that members of another closed network have claimed in recent calls, while this node was the only
     /// node of a network that it founded. They cannot be verified.
     pub foreign_callers: Vec<String>,

@@ -17,6 +17,7 @@
 
 mod apart;
 mod commands;
+mod compatibility;
 mod guests;
 mod history;
 mod membership;
@@ -294,6 +295,8 @@ pub struct Node<S> {
     refused: Option<String>,
     /// Why the nodes at single addresses refuse that.
     refusals: Incidents<String>,
+    /// The protocol versions of incompatible members; at most one entry for each member.
+    incompatible: BTreeMap<NodeId, u32>,
     /// Members of another closed network that have called this node while it was the only node of its own.
     foreign_callers: Incidents<()>,
     readiness: readiness::Readiness,
@@ -390,6 +393,7 @@ impl<S: Store> Node<S> {
             next_proof: now.instant,
             refused: None,
             refusals: Incidents::default(),
+            incompatible: BTreeMap::new(),
             foreign_callers: Incidents::default(),
             readiness: readiness::Readiness::default(),
             concluding: false,

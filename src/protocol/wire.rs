@@ -26,6 +26,7 @@
 //! that exceeds these limits as malformed.
 
 mod calls;
+mod compatibility;
 mod grants;
 mod heartbeat;
 mod members;
@@ -39,6 +40,7 @@ mod writes;
 use std::time::Duration;
 
 pub use calls::{Answer, Kind, Request};
+pub use compatibility::{Incompatible, VERSION, check_version};
 pub use grants::Grants;
 pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
 pub use members::{Introduction, Join, MemberList, MembersRequest, Probe, Probed, Program};
@@ -61,8 +63,6 @@ use crate::model::member::{Member, Suspicion};
 use crate::model::record::{MAX_BYTES, Record, record_size};
 use crate::model::version::Malformed;
 
-/// The version of this protocol.
-pub const VERSION: u32 = 3;
 /// Largest body of a peer's message, in bytes: a page of records and the largest single record fit.
 pub const MAX_BODY: usize = 4 << 20;
 /// Most records in one message.

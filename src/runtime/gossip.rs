@@ -4,8 +4,8 @@
 //! network the core accepts only members and invited nodes; in an open network any node can join and write.
 //!
 //! 1. The request body is not read unless the caller has authenticated with a node key.
-//! 2. A message that is malformed, or is for another cluster or protocol version, changes nothing. It is counted as
-//!    misbehavior of its sender.
+//! 2. A message that is malformed, is for another cluster or has an incompatible version changes nothing. It is counted
+//!    as misbehavior of its sender.
 //! 3. Request bodies share a memory budget, which is enforced while they arrive (see `bodies`).
 //! 4. Payload bytes go from the store to the network without passing through the protocol core. A thread of the
 //!    blocking pool reads them, at most `PIECES` chunks ahead of the receiver (backpressure). A receiver that falls
@@ -31,7 +31,7 @@ use bodies::{Bodies, Share};
 use futures_util::{Stream, stream};
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
-use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, VERSION};
+use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version};
 use gossip_cdn_protocol::{BlobId, NodeId};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::pool::Client;
@@ -220,15 +220,15 @@ fn with_head<T>(json: &[u8], message: Result<Envelope<T>, serde_json::Error>) ->
     message.map_err(|fault| (fault, serde_json::from_slice(json).ok()))
 }
 
-/// Checks that a message is for this cluster and of this version. Its sender is the caller, whatever the message says.
+/// Checks that a message is for this cluster and of a compatible version. Its sender is the caller, whatever it says.
 fn ours<T>(request: &RequestHead, context: &PeerContext, Caller(caller): Caller, message: Read<T>) -> Result<Envelope<T>, Problem> {
     let (version, cluster) = match &message {
         Ok(message) => (message.version, message.cluster.clone()),
         Err((_, Some(head))) => (head.version, head.cluster.clone()),
         Err((fault, None)) => return Err(malformed(request, context, fault)),
     };
-    let refusal = if version != VERSION {
-        Refusal::UnknownVersion { ours: VERSION, theirs: version }
+    let refusal = if let Err(error) = check_version(version) {
+        Refusal::Incompatible(error)
     } else if cluster != context.cluster {
         Refusal::OtherCluster { ours: context.cluster.clone(), theirs: cluster }
     } else {

@@ -29,14 +29,16 @@ use actix_rt::net::ActixStream;
 use actix_service::Service;
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::{PayloadError, SendRequestError};
-use awc::http::header::{CONTENT_TYPE, HeaderValue};
+use awc::http::header::{CONTENT_TYPE, HeaderValue, UPGRADE};
 use awc::http::{StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::calls::Target;
-use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL, VERSION};
+use gossip_cdn_protocol::wire::{
+    Answer, Envelope, Incompatible, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL, VERSION, check_version,
+};
 use gossip_cdn_protocol::{BlobId, Member, NodeId, Version};
 use gossip_cdn_schema::readiness::{ReadinessProblem, Unreadiness};
 use gossip_cdn_server::problem;
@@ -231,6 +233,9 @@ async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: u
             tracing::debug!("a request to another node got no response: {fault}");
             another_node(&fault).map_or(CallError::Unreachable, CallError::AnotherNode)
         })?;
+        if let Some(error) = incompatibility(answer.status(), answer.headers().get(UPGRADE)) {
+            return Err(CallError::Incompatible(error));
+        }
         let (status, content_type) = (answer.status(), answer.headers().get(CONTENT_TYPE).cloned());
         let body = match answer.body().limit(most).await {
             Ok(body) => body,
@@ -241,6 +246,12 @@ async fn send(request: ClientRequest, body: Bytes, time_limit: Duration, most: u
         Ok(Answered { status, content_type, body })
     };
     tokio::time::timeout(time_limit, sending).await.unwrap_or(Err(CallError::Unreachable))
+}
+
+/// The version of a node that refuses this node's version.
+fn incompatibility(status: StatusCode, upgrade: Option<&HeaderValue>) -> Option<Incompatible> {
+    let protocol = upgrade.filter(|_| status == StatusCode::UPGRADE_REQUIRED)?.to_str().ok()?;
+    check_version(protocol.strip_prefix("gossip-cdn/")?.parse().ok()?).err()
 }
 
 /// The node that has answered in place of the expected one, if that is the fault.

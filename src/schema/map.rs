@@ -63,6 +63,8 @@ pub struct Report {
     pub name: Option<String>,
     /// The member's software version.
     pub version: Option<String>,
+    /// The member's protocol version. A bootstrap node does not report it.
+    pub protocol: Option<u32>,
     /// The number of blobs, excluding deleted ones.
     pub blobs: Option<u64>,
     /// The number of blob records, including those of deleted blobs.

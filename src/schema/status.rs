@@ -34,6 +34,10 @@ pub struct StatusResponse {
     pub uncallable: Vec<String>,
     /// The node's software version.
     pub version: &'static str,
+    /// The version of the protocol between nodes that this node uses.
+    pub protocol: u32,
+    /// The ids of the members that this node cannot talk to because of their protocol version, with that version.
+    pub incompatible: BTreeMap<String, u32>,
     /// The node's incarnation number. It increases when the node restarts or refutes a report that it has failed.
     pub incarnation: u64,
     /// Whether the client that sent this request is allowed to upload blobs outside buckets.

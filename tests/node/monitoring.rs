@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use gossip_cdn_cluster::{Network, Node, eventually, key_id, noise, send};
+use gossip_cdn_protocol::wire::VERSION;
 
 use crate::access::closed::run;
 use crate::access::tls::certify;
@@ -178,11 +179,11 @@ fn members_shows_the_name_the_version_the_zone_and_the_vote_even_of_a_node_that_
     let (version, first_id, second_id) = (env!("CARGO_PKG_VERSION"), first.id(), second.id().to_owned());
     let second_url = second.server.url.clone();
     let shows = |row: String| run(&first, &["members"]).split_whitespace().collect::<Vec<_>>().join(" ").contains(&row);
-    eventually("it shows itself", || shows(format!("{first_id} {} {} alive {version} attic yes", host.trim(), first.server.url)));
-    eventually("it shows the other", || shows(format!("{second_id} birch {second_url} alive {version} barn no")));
+    eventually("it shows itself", || shows(format!("{first_id} {} {} alive {version} {VERSION} attic yes", host.trim(), first.server.url)));
+    eventually("it shows the other", || shows(format!("{second_id} birch {second_url} alive {version} {VERSION} barn no")));
     assert_eq!(value(&second, &format!(r#"node_info{{id="{second_id}",name="birch",zone="barn"}}"#)), 1);
     second.server.terminate();
-    eventually("it remembers the other", || shows(format!("{second_id} birch {second_url} left {version} barn no")));
+    eventually("it remembers the other", || shows(format!("{second_id} birch {second_url} left {version} {VERSION} barn no")));
 }
 
 #[test]

@@ -28,12 +28,19 @@ fn a_message_of_another_cluster_or_version_is_refused_as_that_whatever_its_body(
         let answer = bootstrap.join(&other);
         assert_eq!(refused(&answer, &bootstrap), (409, "cluster".to_owned()));
         assert!(answer.json()["detail"].as_str().unwrap().contains("--cluster \"gossip-cdn\""));
-        let mut unknown = with("/v", json!(99));
+        let mut unknown = with("/v", json!(VERSION + 2));
         unknown["b"] = body;
         let answer = bootstrap.join(&unknown);
         assert_eq!(refused(&answer, &bootstrap), (426, "version".to_owned()));
         assert_eq!(answer.header("upgrade"), format!("gossip-cdn/{VERSION}"));
     }
+}
+
+#[test]
+fn a_node_of_the_next_version_registers() {
+    let dir = tempfile::tempdir().unwrap();
+    let answer = Bootstrap::start(dir.path()).join(&with("/v", json!(VERSION + 1)));
+    assert_eq!((answer.status, &answer.json()["v"]), (200, &json!(VERSION)));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::model::admission::NotAdmitted;
+use gossip_cdn_protocol::wire::Incompatible;
 use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Left, Suspect};
 use gossip_cdn_schema::members::{MemberResponse, Members};
 use gossip_cdn_schema::status::Standing;
@@ -63,20 +64,24 @@ fn rejected(standing: &Standing, known: &Members) -> Option<Finding> {
     let why = standing.refused.as_ref()?;
     let is = |reason| why.is(reason);
     let is_expelled = is(NotAdmitted::Expelled);
+    let is_incompatible = why.0.contains(Incompatible::ADVICE);
     // A node with the owner key needs no invitation. It has only called the wrong address.
-    let needs_address = is_alone(known) && has_owner_key(known) && ![NotAdmitted::Ended, NotAdmitted::Used].into_iter().any(is);
+    let needs_address =
+        !is_incompatible && is_alone(known) && has_owner_key(known) && ![NotAdmitted::Ended, NotAdmitted::Used].into_iter().any(is);
     let accepts = |member: &MemberResponse| !member.is_self && member.state == Alive && !standing.refusals.contains_key(&member.address);
     if !is_expelled && (needs_address || known.members.iter().any(accepts)) {
         return None;
     }
     let remedy = if is_expelled {
         format!("this node cannot rejoin with its data folder: move the folder aside, {REINVITE}")
+    } else if is_incompatible {
+        "start this node with the release that `gossip-cdn members` shows at the other nodes".to_owned()
     } else if is(NotAdmitted::OldKey) {
         format!("this data folder is an old copy: stop this node, run `gossip-cdn restore --in-place --data DIR`, then {REINVITE}")
     } else if standing.closed {
         format!("{REINVITE}; it keeps its data. A node that joins by URL with the root key only needs a restart")
     } else {
-        "give all nodes the same --cluster and the same version; to enter a closed network, start this node with --join".to_owned()
+        "give all nodes the same --cluster; to enter a closed network, start this node with --join".to_owned()
     };
     Some(Finding::fault(CHECK, format!("other nodes reject this node, so its data is not replicated: {}", why.0), remedy))
 }

@@ -57,6 +57,9 @@ pub(crate) async fn introduce(
             Ok(HttpResponse::Accepted().insert_header((header::RETRY_AFTER, "5")).json(serde_json::json!({ "address": address })))
         }
         Err(CallError::Refused(why)) => Err(Error::Conflict("other-cluster", format!("Cannot connect to the other node: {why}.")).into()),
+        Err(CallError::Incompatible(why)) => {
+            Err(Error::Conflict("other-release", format!("Cannot connect to the other node: {why}.")).into())
+        }
         Err(CallError::Malformed(why)) => {
             let problem = errors::problem(&Error::Invalid("no-node", format!("The server at {address} is not a Gossip CDN node.")));
             Err(HttpError(problem.private(why)))

@@ -3,8 +3,8 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, get};
-use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::{self, Status};
+use gossip_cdn_protocol::{WallTime, wire};
 use gossip_cdn_runtime::peers::reports::Said;
 use gossip_cdn_schema::map::{Exchange, Map, MemberView, NodeView, Report};
 use gossip_cdn_schema::readiness::Unreadiness;
@@ -34,6 +34,13 @@ pub(crate) async fn network(
     let status = service.driver.status().await?;
     let unready = super::readiness::obstacle(&ready, &service, &state).await?.map(|(state, _)| state);
     said.insert(status.id, (own(&service, &status, unready), Instant::now()));
+    // An incompatible member is soon declared dead and no longer asked, so its report may be from its previous release.
+    for (id, &protocol) in &status.incompatible {
+        let (report, _) = said.entry(*id).or_insert_with(|| (Report::default(), Instant::now()));
+        if report.protocol.replace(protocol) != Some(protocol) {
+            report.version = None;
+        }
+    }
     let now = (service.wall)();
     let nodes = members.iter().map(|member| shown(member, said.get(&member.member.id), now)).collect();
     let exchanges = service.driver.exchanged().into_iter().map(|(from, to, at)| Exchange::new(from, to, before(now, at.elapsed())));
@@ -45,6 +52,7 @@ fn own(service: &Service, status: &Status, unready: Option<Unreadiness>) -> Repo
     Report {
         name: Some(service.settings.name.clone()),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        protocol: Some(wire::VERSION),
         blobs: Some(service.store.usage().live_blobs),
         records: Some(status.root.count),
         payload_bytes: Some(status.payload_bytes),

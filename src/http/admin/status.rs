@@ -7,7 +7,7 @@ use actix_web::{HttpRequest, HttpResponse, get};
 use gossip_cdn_protocol::history::chain::Fork;
 use gossip_cdn_protocol::history::transaction::{Signal, Transaction};
 use gossip_cdn_protocol::io::{Counters, HistoryStatus, Status};
-use gossip_cdn_protocol::{NodeId, StoreError};
+use gossip_cdn_protocol::{NodeId, StoreError, wire};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::status::{
     Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, Misbehaved, RefusalReason, Standing, StatusResponse, TransactionResponse,
@@ -149,6 +149,8 @@ pub(crate) async fn status(
         uncallable: told.uncallable,
         exposed: service.settings.is_exposed,
         version: env!("CARGO_PKG_VERSION"),
+        protocol: wire::VERSION,
+        incompatible: told.incompatible.iter().map(|(id, version)| (id.to_string(), *version)).collect(),
         incarnation: told.incarnation,
         may_write: may_write.is_some(),
         plain_keys: service.auth.plain_keys.get(),

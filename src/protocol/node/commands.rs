@@ -172,6 +172,7 @@ impl<S: Store> Node<S> {
             local_health: self.membership.timeout_multiplier(),
             refused: if self.expelled.is_some() { Some(NotAdmitted::Expelled.to_string()) } else { self.refused.clone() },
             refusals: self.refusals.recent(now.instant).map(|(address, why)| (address.clone(), why.clone())).collect(),
+            incompatible: self.incompatible_members().collect(),
             foreign_callers: self.foreign_callers.recent(now.instant).map(|(address, ())| address.clone()).collect(),
             reachability: self.reachability(),
             blocked_callers: self.callbacks.blocked(&self.membership).collect(),

@@ -34,6 +34,7 @@ impl<S: Store> Node<S> {
         self.lan.iter_mut().for_each(|lan| lan.on_sign_of_life(from));
         self.on_heard_of_history(now);
         self.probes.end(from);
+        self.incompatible.remove(&from);
         match self.membership.on_heard(from, incarnation, now.instant) {
             Heard::Usual => {}
             Heard::Recovered(suspicion) => {
@@ -161,7 +162,9 @@ impl<S: Store> Node<S> {
         result: Result<NodeId, CallError>,
         out: &mut Outbox,
     ) {
-        let again = matches!(result, Err(CallError::Unreachable | CallError::Busy));
+        // An incompatible node may be upgraded later. An operator who waits gets the error instead.
+        let is_incompatible = matches!(result, Err(CallError::Incompatible(_)));
+        let again = matches!(result, Err(CallError::Unreachable | CallError::Busy)) || is_incompatible && call.is_none();
         let mut changed = self.contacts.on_introduction_ended(address, !again, now.instant, &mut self.rng);
         if call.is_some() && again {
             changed |= self.contacts.introduce(address.to_owned(), now.instant, &mut self.rng);
@@ -174,15 +177,17 @@ impl<S: Store> Node<S> {
             if result == Err(CallError::Unreachable) && self.acceptance() == Acceptance::Pending {
                 out.push(Output::Event(Event::EntranceSilent(address.to_owned())));
             }
-            if let Err(CallError::Refused(why)) = result {
-                // Any node may have answered. If the address is a member's, only a call that expects the member's key
-                // shows whether the network refuses this node.
-                if self.membership.others().all(|(member, _)| member.address != address) {
-                    self.refused = Some(why.clone());
-                }
-                self.on_refused(now, address.to_owned(), why, out);
+            let why = match result {
+                Err(CallError::Refused(why)) => why,
+                Err(CallError::Incompatible(error)) => error.to_string(),
+                Ok(_) | Err(_) => return,
+            };
+            // Any node may have answered. If the address is a member's, only a call that expects the member's key shows
+            // whether the network refuses this node.
+            if self.membership.others().all(|(member, _)| member.address != address) {
+                self.refused = Some(why.clone());
             }
-            return;
+            return self.on_refused(now, address.to_owned(), why, out);
         };
         let reply = result.and_then(|id| {
             self.membership.member(id).cloned().ok_or_else(|| CallError::Malformed("the peer is missing from its own member list".into()))

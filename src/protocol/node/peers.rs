@@ -17,7 +17,9 @@ use crate::placement::Placement;
 use crate::store::Store;
 use crate::sync::reconciliation::{BUSY, items_of, sketches_of};
 use crate::sync::snapshot::page_of;
-use crate::wire::{Answer, Digest, Envelope, HoldsAnswer, MemberList, MembersRequest, PartitionsAnswer, Probed, Request, Taken, VERSION};
+use crate::wire::{
+    Answer, Digest, Envelope, HoldsAnswer, MemberList, MembersRequest, PartitionsAnswer, Probed, Request, Taken, check_version,
+};
 
 impl<S: Store> Node<S> {
     /// Handles a request. Returns the answer, or `None` if the answer goes out as an output of its own.
@@ -157,8 +159,8 @@ impl<S: Store> Node<S> {
 
     /// Refuses a request that is not for this node, or that breaks a rule, before anything changes. Returns its sender.
     fn admit(&mut self, now: Now, request: &Envelope<Request>, out: &mut Outbox) -> Result<NodeId, Refusal> {
-        let (kind, refusal) = if request.version != VERSION {
-            (Misbehaviour::Foreign, Refusal::UnknownVersion { ours: VERSION, theirs: request.version })
+        let (kind, refusal) = if let Err(error) = check_version(request.version) {
+            (Misbehaviour::Foreign, Refusal::Incompatible(error))
         } else if request.cluster != self.cluster {
             (Misbehaviour::Foreign, Refusal::OtherCluster { ours: self.cluster.clone(), theirs: request.cluster.clone() })
         } else if request.sender == self.membership.me().key_id() {
@@ -230,12 +232,10 @@ impl<S: Store> Node<S> {
                 return Err(error);
             }
         };
-        if envelope.version != VERSION || envelope.cluster != self.cluster {
-            self.misbehaved(envelope.sender, Misbehaviour::Foreign, "wrong cluster name or protocol version".into(), out);
-            return Err(CallError::Refused(format!(
-                "the peer belongs to the cluster {:?} and uses protocol version {}",
-                envelope.cluster, envelope.version
-            )));
+        check_version(envelope.version).map_err(CallError::Incompatible)?;
+        if envelope.cluster != self.cluster {
+            self.misbehaved(envelope.sender, Misbehaviour::Foreign, "wrong cluster name".into(), out);
+            return Err(CallError::Refused(format!("the peer belongs to the cluster {:?}", envelope.cluster)));
         }
         if let Some(peer) = expected.filter(|peer| *peer != envelope.sender) {
             return Err(self.on_address_taken(now, purpose, peer, envelope.sender, out));
@@ -322,6 +322,9 @@ impl<S: Store> Node<S> {
 
     pub(super) fn on_no_answer(&mut self, now: Now, purpose: Purpose, error: CallError, out: &mut Outbox) {
         self.counters.calls_failed += 1;
+        if let (CallError::Incompatible(error), Some(peer)) = (&error, purpose.peer()) {
+            self.on_incompatible(peer, *error, out);
+        }
         // A refusal and `Busy` are signs of life. An answer that is no message at all may come from any program at that
         // address.
         let silent = matches!(error, CallError::Unreachable | CallError::Malformed(_));

@@ -103,7 +103,7 @@ impl<S: Store> Node<S> {
         match error {
             // The callback may have been held back.
             CallError::Busy => out.extend(self.vouches.remove(call).map(|_| Output::Answer(call, Err(BUSY)))),
-            CallError::Refused(_) => self.vouch(call, true, out),
+            CallError::Refused(_) | CallError::Incompatible(_) => self.vouch(call, true, out),
             CallError::Unreachable | CallError::AnotherNode(_) | CallError::Malformed(_) => {
                 if let Some(member) = self.membership.member(peer).filter(|member| member.relays().is_empty()) {
                     self.uncallable.note(&member.address, (), now.instant);

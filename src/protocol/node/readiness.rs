@@ -27,7 +27,7 @@ pub enum Acceptance {
     Accepted,
     /// The node has an invitation, but no member has answered it yet.
     Pending,
-    /// The node was expelled, or every member that it reaches refuses it.
+    /// The node was expelled, every member that it reaches refuses it, or most members have an incompatible version.
     Refused,
 }
 
@@ -52,7 +52,7 @@ impl<S: Store> Node<S> {
         // With the founder's key a node admits itself, for example after all other nodes were lost.
         let needs_admission = || self.membership.me().owner() != OwnerId::FOUNDER || credentials.node.owner_key().is_none();
         let is_newcomer = self.membership.others().next().is_none() && !credentials.node.entrances.is_empty();
-        if self.expelled.is_some() || is_refused || is_newcomer && self.refused.is_some() {
+        if self.expelled.is_some() || is_refused || self.is_outnumbered() || is_newcomer && self.refused.is_some() {
             Acceptance::Refused
         } else if is_newcomer && needs_admission() {
             Acceptance::Pending
@@ -92,7 +92,7 @@ impl<S: Store> Node<S> {
         self.copies.count() + self.history_clients.awaiting_delivery()
     }
 
-    fn may_return(&self, id: NodeId) -> bool {
+    pub(super) fn may_return(&self, id: NodeId) -> bool {
         self.membership.member(id).is_some_and(|member| member.state != MemberState::Forgotten)
     }
 

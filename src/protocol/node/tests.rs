@@ -1,4 +1,5 @@
 //! Tests that drive a whole node.
 
+mod compatibility;
 mod duplicates;
 mod heartbeats;

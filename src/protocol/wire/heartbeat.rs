@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::member::{Member, MemberError, MemberState};
-use crate::wire::VERSION;
+use crate::wire::check_version;
 
 /// Longest datagram, in bytes. A cluster's name, an address and a key of the greatest lengths fit.
 pub const MAX_DATAGRAM: usize = 1024;
@@ -43,8 +43,8 @@ pub enum HeartbeatError {
     /// Not a heartbeat of any version.
     #[error("the datagram is not a valid heartbeat: {0}")]
     Malformed(#[from] serde_json::Error),
-    /// Of another cluster or protocol version.
-    #[error("the heartbeat is from another cluster or protocol version")]
+    /// Of another cluster, or of an incompatible protocol version.
+    #[error("the heartbeat is from another cluster or an incompatible protocol version")]
     Foreign,
     /// What it claims breaks a rule.
     #[error("{0}")]
@@ -58,7 +58,7 @@ impl Heartbeat {
             return Err(HeartbeatError::TooLong(datagram.len()));
         }
         let heartbeat: Self = serde_json::from_slice(datagram)?;
-        if heartbeat.version != VERSION || heartbeat.cluster != cluster {
+        if check_version(heartbeat.version).is_err() || heartbeat.cluster != cluster {
             return Err(HeartbeatError::Foreign);
         }
         heartbeat.claim().validate(horizon)?;
@@ -78,6 +78,7 @@ mod tests {
 
     use super::*;
     use crate::model::horizon::tests::horizon;
+    use crate::wire::VERSION;
 
     fn heartbeat() -> Heartbeat {
         let key = PublicKey([1; 32]);
@@ -100,6 +101,13 @@ mod tests {
     }
 
     #[test]
+    fn a_heartbeat_of_the_next_version_is_read_without_its_new_fields() {
+        let next = Heartbeat { version: VERSION + 1, ..heartbeat() };
+        let json = serde_json::to_string(&next).expect("serialises").replacen('{', r#"{"new":1,"#, 1);
+        assert_eq!(Heartbeat::read(json.as_bytes(), "c", horizon()).expect("reads"), next);
+    }
+
+    #[test]
     fn foreign_long_and_lying_heartbeats_are_refused() {
         let refused = |change: fn(&mut Heartbeat)| {
             let mut heartbeat = heartbeat();
@@ -107,7 +115,7 @@ mod tests {
             Heartbeat::read(&serde_json::to_vec(&heartbeat).expect("serialises"), "c", horizon()).expect_err("refused")
         };
         assert!(matches!(refused(|heartbeat| heartbeat.cluster = "d".into()), HeartbeatError::Foreign));
-        assert!(matches!(refused(|heartbeat| heartbeat.version += 1), HeartbeatError::Foreign));
+        assert!(matches!(refused(|heartbeat| heartbeat.version += 2), HeartbeatError::Foreign));
         assert!(matches!(refused(|heartbeat| heartbeat.key = PublicKey([2; 32])), HeartbeatError::InvalidClaim(MemberError::KeyMismatch)));
         assert!(matches!(refused(|heartbeat| heartbeat.address = "x".into()), HeartbeatError::InvalidClaim(MemberError::InvalidAddress)));
         assert!(matches!(

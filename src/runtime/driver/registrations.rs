@@ -14,7 +14,7 @@ impl Registrations {
     /// Notes the answer of the bootstrap node at `address`. Returns whether that is news.
     pub(super) fn note<T>(&self, address: String, answer: &Result<T, CallError>) -> bool {
         let mut failed = self.0.borrow_mut();
-        let refused = answer.as_ref().err().map(|fault| matches!(fault, CallError::Refused(_)));
+        let refused = answer.as_ref().err().map(|fault| matches!(fault, CallError::Refused(_) | CallError::Incompatible(_)));
         let before = match refused {
             Some(refused) => failed.insert(address.clone(), refused),
             None => failed.remove(&address),
@@ -25,6 +25,7 @@ impl Registrations {
         match answer {
             Ok(_) => tracing::info!(address, "the bootstrap node is reachable again"),
             Err(CallError::Refused(why)) => tracing::warn!(address, "the bootstrap node rejected this node's registration: {why}"),
+            Err(CallError::Incompatible(why)) => tracing::warn!(address, "the bootstrap node rejected this node's registration: {why}"),
             Err(_) => tracing::warn!(address, "the bootstrap node does not answer; continuing without it and retrying in the background"),
         }
         true

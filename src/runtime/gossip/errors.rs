@@ -15,7 +15,7 @@ pub(super) fn busy(why: &str) -> Problem {
 pub(super) fn refused(refusal: &Refusal) -> Problem {
     let (status, kind) = match refusal {
         Refusal::OtherCluster { .. } => (StatusCode::CONFLICT, "other-cluster"),
-        Refusal::UnknownVersion { .. } => (StatusCode::UPGRADE_REQUIRED, "unknown-version"),
+        Refusal::Incompatible(_) => (StatusCode::UPGRADE_REQUIRED, "unknown-version"),
         Refusal::NotAdmitted(_) => (StatusCode::FORBIDDEN, "not-admitted"),
         Refusal::Malformed(_) | Refusal::FromSelf => (StatusCode::BAD_REQUEST, "malformed"),
         Refusal::Busy { .. } => (StatusCode::TOO_MANY_REQUESTS, "busy"),
@@ -25,7 +25,7 @@ pub(super) fn refused(refusal: &Refusal) -> Problem {
     if let Refusal::Busy { retry_after } = refusal {
         problem = problem.header("Retry-After", retry_after);
     }
-    // RFC 9110 section 15.5.22 requires this header, which names what to upgrade to.
+    // RFC 9110 section 15.5.22 requires this header, and the caller learns this node's version from it.
     if status == StatusCode::UPGRADE_REQUIRED { problem.header("upgrade", format!("gossip-cdn/{VERSION}")) } else { problem }
 }
 

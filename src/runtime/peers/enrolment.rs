@@ -8,7 +8,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::model::calls::Target;
-use gossip_cdn_protocol::wire::{Envelope, MAX_BODY, SMALL_CALL, VERSION};
+use gossip_cdn_protocol::wire::{Envelope, Incompatible, MAX_BODY, SMALL_CALL, VERSION};
 use gossip_cdn_server::clock;
 use gossip_cdn_server::tls::OwnKey;
 use serde::Serialize;
@@ -32,6 +32,9 @@ pub enum EnrolmentError {
     /// The member at that address refuses for that reason.
     #[error("the node at {0} refused the request with status {1}")]
     Refused(String, String),
+    /// The member at that address runs a release that is too old or too new.
+    #[error("cannot join the node at {0}: {1}")]
+    Incompatible(String, Incompatible),
     /// The operating system provides no random bytes.
     #[error(transparent)]
     System(#[from] std::io::Error),
@@ -142,6 +145,7 @@ impl Joiner<'_> {
         };
         calling.await.map_err(|error| match error {
             CallError::Refused(why) => AttemptError::Fatal(EnrolmentError::Refused(address.to_owned(), why)),
+            CallError::Incompatible(error) => AttemptError::Fatal(EnrolmentError::Incompatible(address.to_owned(), error)),
             CallError::Busy => AttemptError::Transient(format!("{address} is busy, or has had too many failed attempts to join")),
             CallError::Unreachable | CallError::AnotherNode(_) | CallError::Malformed(_) => AttemptError::Transient(format!(
                 "no node responds at {address} yet (the first node of a network must start without --join)"

@@ -96,6 +96,7 @@ fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
         name: Option<String>,
         #[serde(flatten)]
         program: Program,
+        protocol: Option<u32>,
         payload_bytes: u64,
         root: Root,
         wanted: u64,
@@ -111,10 +112,12 @@ fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
     struct Epoch {
         history: Option<Uuid>,
     }
-    let Status { id: said, name, program, payload_bytes, root, wanted, history, epoch, unready } = serde_json::from_slice(body).ok()?;
+    let Status { id: said, name, program, protocol, payload_bytes, root, wanted, history, epoch, unready } =
+        serde_json::from_slice(body).ok()?;
     (said == id && program.is_plain()).then(|| Report {
         name: name.filter(|name| is_node_name(name)),
         version: Some(program.version),
+        protocol,
         blobs: Some(program.blobs),
         records: Some(root.count),
         payload_bytes: Some(payload_bytes),

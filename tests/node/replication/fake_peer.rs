@@ -10,7 +10,7 @@ use gossip_cdn_protocol::{ContentHash, NodeId};
 use serde_json::{Value, json};
 
 use gossip_cdn_cluster::voice::Voice;
-use gossip_cdn_cluster::{Answer, Node, eventually, noise, send};
+use gossip_cdn_cluster::{Answer, Node, eventually, node_command, noise, send};
 
 const STAMP: &str = "0198000000000000";
 pub const BLOB: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
@@ -24,6 +24,8 @@ struct Manners {
     cuts_short: bool,
     /// The body sent instead of a digest.
     exchange: Option<String>,
+    /// Refuses every call, as a node of this protocol version would.
+    incompatible: Option<u32>,
 }
 
 /// A fake node inside the test. It breaks the protocol in the way that the test chooses.
@@ -110,6 +112,10 @@ fn serve(stream: TcpStream, manners: &Mutex<Manners>, id: NodeId, member: &Value
         let mut body = vec![0; length];
         reader.read_exact(&mut body)?;
         let manners = manners.lock().unwrap().clone();
+        if let Some(version) = manners.incompatible {
+            write!(writer, "HTTP/1.1 426 Upgrade Required\r\nupgrade: gossip-cdn/{version}\r\ncontent-length: 0\r\n\r\n")?;
+            continue;
+        }
         let answer = match first.split(' ').nth(1).unwrap() {
             "/gossip/exchange" => {
                 let root = format!("{}.0", "0".repeat(32));
@@ -252,6 +258,42 @@ fn bad_messages_are_refused_each_in_its_way_and_change_nothing() {
     assert!(counted(&node, "malformed") >= 6, "{}", node.get("/metrics").text());
     assert!(counted(&node, "foreign") >= 2);
     assert!(node.status()["misbehaviour"].to_string().contains("127.0.0.1"), "counted by sender: {}", node.status());
+}
+
+#[test]
+fn the_next_version_is_understood_whatever_fields_it_adds() {
+    let (node, fake) = (Node::alone(), FakePeer::start());
+    let post = |kind: &str, version: u32, mut body: Value| {
+        body["new"] = true.into();
+        fake.post(&node, kind, &json!({"v": version, "c": "gossip-cdn", "i": 1, "b": body, "new": true}))
+    };
+    for (kind, body) in [("members", json!({"members": [fake.member()], "full": false})), ("payloads", json!({"hashes": []}))] {
+        assert!(post(kind, VERSION + 2, body.clone()).problem(426).contains("one release at a time"));
+        assert_eq!(post(kind, VERSION + 1, body).status, 200);
+    }
+    assert_eq!(node.get("/members").json()["members"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn doctor_names_a_member_that_has_skipped_a_version_until_it_is_put_back() {
+    let (node, fake) = (Node::alone(), FakePeer::start());
+    let (id, skipped) = (fake.id.to_string(), VERSION + 2);
+    let run = |command: &str| node_command().args([command, "--node", &node.url("")]).output().unwrap();
+    fake.behave(Manners { incompatible: Some(skipped), ..Manners::default() });
+    fake.meet(&node);
+    eventually("the node learns the version", || node.status()["incompatible"] == json!({&id: skipped}));
+    let doctor = run("doctor");
+    let report = String::from_utf8(doctor.stdout).unwrap();
+    assert!(doctor.status.code() == Some(1) && report.contains(&format!("{id} at {} uses version {skipped}", fake.url)), "{report}");
+    let members = String::from_utf8(run("members").stdout).unwrap();
+    assert!(members.lines().any(|row| row.contains(&id) && row.contains(&format!(" {skipped} "))), "{members}");
+    let introduction = json!({"address": fake.url}).to_string();
+    let refused = node.post_with("/members", &[("content-type", "application/json")], introduction.as_bytes());
+    assert!(refused.problem(409).contains("one release at a time"));
+
+    fake.behave(Manners::default());
+    fake.meet(&node);
+    eventually("the member is compatible again", || node.status()["incompatible"] == json!({}));
 }
 
 #[test]

@@ -1,0 +1,48 @@
+//! Which protocol versions work together.
+//!
+//! A node sends one version, and accepts the versions next to it. Nothing is negotiated. This works because a format
+//! changes in two steps: one version learns to read the new form, and only the next version writes it. Proposal 0045
+//! lists what to do for each format.
+
+use std::ops::RangeInclusive;
+
+/// The protocol version that this release sends.
+pub const VERSION: u32 = 3;
+/// The version of the first release. Earlier builds did not change their formats in two steps.
+const FIRST_RELEASED: u32 = 3;
+
+/// Another node uses a protocol version that does not work with this node's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("protocol version {theirs} does not work with this node's version {VERSION}; {}", Self::ADVICE)]
+pub struct Incompatible {
+    /// The other node's version.
+    pub theirs: u32,
+}
+
+impl Incompatible {
+    /// What the operator should do.
+    pub const ADVICE: &str = "upgrade all nodes one release at a time: see \"Upgrading\" in docs/operating.md";
+}
+
+/// Checks the version of another node's message.
+pub fn check_version(theirs: u32) -> Result<(), Incompatible> {
+    if accepted_by(VERSION).contains(&theirs) { Ok(()) } else { Err(Incompatible { theirs }) }
+}
+
+fn accepted_by(version: u32) -> RangeInclusive<u32> {
+    (version - 1).max(FIRST_RELEASED)..=version + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_versions_accept_their_neighbours_and_nothing_else() {
+        assert_eq!([3, 4, 5].map(accepted_by), [3..=4, 3..=5, 4..=6]);
+        assert_eq!([VERSION, VERSION + 1].map(check_version), [Ok(()); 2]);
+        for theirs in [0, VERSION - 2, VERSION + 2, u32::MAX] {
+            assert_eq!(check_version(theirs), Err(Incompatible { theirs }));
+        }
+    }
+}
