@@ -36,7 +36,7 @@ use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::MAX_SUCCESSORS;
 use serde::{Deserialize, Serialize};
 
-/// The format that this release writes.
+/// The format that this release writes. Proposal 0045 says how to change it.
 pub(super) const FORMAT: u32 = 9;
 /// The oldest format that this release opens. It upgrades such a folder.
 const OLDEST_FORMAT: u32 = 8;
@@ -51,8 +51,9 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// A newer release wrote it.
-    #[error("the data folder {} has format version {found}, but this release supports only versions up to {ours}; use a newer release, \
-         or choose another folder with --data", .dir.display())]
+    #[error("the data folder {} has format version {found}, but this release supports only versions up to {ours}; nothing was \
+         changed. Start the newer release that wrote it. To go back to this release, restore a backup from before the upgrade, or \
+         join the network again with an empty folder (--data)", .dir.display())]
     NewerFormat {
         /// The folder.
         dir: PathBuf,
