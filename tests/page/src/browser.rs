@@ -52,8 +52,10 @@ impl Browser {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         // 0 is dark, 1 is light.
         let scheme = format!("--blink-settings=preferredColorScheme={}", u8::from(!glass.dark));
+        // Even without a window, Chromium would render the pop-ups of its address bar, which doubles the cost of a start.
+        let no_popups = "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup";
         // Tests run as root in containers, where Chromium has no sandbox and little shared memory.
-        let arguments = ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--window-size=1280,900", scheme.as_str()];
+        let arguments = ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--window-size=1280,900", no_popups, scheme.as_str()];
         let downloads = TempDir::new().unwrap();
         let mut options = json!({ "args": arguments, "prefs": { "download.default_directory": downloads.path() } });
         if glass.phone {
