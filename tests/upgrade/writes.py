@@ -91,8 +91,9 @@ def create_buckets(node):
 
 def lost(node, expected):
     """The paths at which the node does not show what was written. Only strong buckets must show it at once."""
-    deadline, missing = time.monotonic() + 60, []
+    missing = []
     for path, body in expected:
+        deadline = time.monotonic() + (0 if missing else 60)
         while True:
             answer = send("GET", node.url + path, None, AUTHORIZED)
             if answer.status in [404, 410] if body is None else (answer.status, answer.data) == (200, body):
