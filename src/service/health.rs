@@ -22,7 +22,7 @@ use gossip_cdn_schema::health::FileCounts;
 use gossip_cdn_server::tasks::Tasks;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 pub use self::files::{CheckedFile, CheckedPage, FileChecker, Safety};
 use crate::Error;
@@ -108,9 +108,10 @@ impl DataHealth {
     /// What is known about the files, and whether a count is under way. Begins a count if one is due, and waits a moment
     /// for it.
     pub async fn report(&self, must_be_fresh: bool) -> Result<(Option<HealthReport>, bool), Error> {
+        let deadline = Instant::now() + MAX_WAIT;
         let (circumstances, finished) = (self.circumstances().await?, self.finished.notified());
         if self.begin(&circumstances, must_be_fresh) {
-            drop(timeout(MAX_WAIT, finished).await);
+            drop(timeout_at(deadline, finished).await);
         }
         let progress = self.progress.lock();
         Ok((progress.report(), progress.is_counting))
