@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use gossip_cdn_protocol::placement::transfer::MAX_BATCH_BYTES;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreError};
 use gossip_cdn_runtime::peers::RemotePayload;
@@ -143,7 +144,13 @@ impl Wanted {
         if matches!(self.blobs.store.room_to_fetch(std::slice::from_ref(&self.missing)), Ok(false)) {
             return Err(Error::NoRoom);
         }
-        tokio::time::timeout(FIRST_BYTE, self.search(from)).await.unwrap_or(Err(Error::NoHolder))
+        match tokio::time::timeout(FIRST_BYTE, self.search(from)).await.unwrap_or(Err(Error::NoHolder)) {
+            // The payload fitted alone, but it may have been in a batch that did not, or others have taken its room.
+            Err(Error::NoHolder) if matches!(self.blobs.store.room_for(self.missing.size.max(MAX_BATCH_BYTES)), Ok(false)) => {
+                Err(Error::NoRoom)
+            }
+            searched => searched,
+        }
     }
 
     async fn search(&self, from: u64) -> Result<Source, Error> {
@@ -211,7 +218,11 @@ mod tests {
 
     /// Blobs in a folder of their own, and a core that never answers. Nothing is committed until the writer runs.
     fn blobs(dir: &std::path::Path) -> (Blobs, Writer, Inbox) {
-        let (store, writer) = Store::open(dir, Options::small("test", [7; 32])).unwrap();
+        blobs_within(dir, None)
+    }
+
+    fn blobs_within(dir: &std::path::Path, space: Option<u64>) -> (Blobs, Writer, Inbox) {
+        let (store, writer) = Store::open(dir, Options { space, ..Options::small("test", [7; 32]) }).unwrap();
         let (driver, inbox) = driver::channel(store.clone());
         let tasks = Tasks::new(|_| panic!("a reader leaves no work behind"));
         (Blobs::new(store, driver, tasks, Limits { max_blob: 1 << 30, max_uploads: 1 }), writer, inbox)
@@ -287,6 +298,13 @@ mod tests {
             assert!(matches!(opened(&blobs, ContentHash([1; 32]), size).await, Err(Error::NoHolder)));
             assert_eq!(started.elapsed().as_secs(), FIRST_BYTE.as_secs());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_fetch_that_fails_at_a_nearly_full_node_is_blamed_on_the_room_so_that_the_payload_is_passed_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let (blobs, _writer, _inbox) = blobs_within(dir.path(), Some(MAX_BATCH_BYTES - 1));
+        assert!(matches!(opened(&blobs, ContentHash([1; 32]), 100).await, Err(Error::NoRoom)));
     }
 
     #[tokio::test(start_paused = true)]
