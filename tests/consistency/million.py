@@ -78,7 +78,7 @@ def form_network(filled, nodes):
         shutil.copytree(filled.data, node.data)
     first.start()
     for node in others:
-        subprocess.run([node.binary, "restore", "--in-place", "--data", node.data], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run([node.binary, "restore", "--in-place", "--data", node.data], check=True, capture_output=True)
         node.start("--join", f"http://{first.authority}")
     wait_until("all nodes vote", lambda: all(len((node.status()["epoch"] or {}).get("voters", [])) == 3 for node in nodes))
     for key, content in DOOMED.items():
