@@ -65,6 +65,8 @@ class Node:
         self.number, self.host, self.binary, self.authority = number, host, binary, f"{host.address}:7701"
         self.data, self.log, self._clock = (folder / f"node{number}{suffix}" for suffix in ("", ".log", ".clock"))
         self.process, self.is_paused = None, False
+        # The flags of every start.
+        self.flags = []
         self._environment = {"PATH": os.environ["PATH"], "HOME": folder, **self.credentials}
         if has_fake_clock:
             self.set_clock(0)
@@ -79,7 +81,7 @@ class Node:
 
     def start(self, *flags):
         """Returns when the node listens, which may be before it is ready."""
-        command = self.host.command(self.binary, "node", "--listen", self.authority, "--data", self.data, *flags)
+        command = self.host.command(self.binary, "node", "--listen", self.authority, "--data", self.data, *self.flags, *flags)
         with open(self.log, "a") as log:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=self._environment)
         with self.process.stdout as output:

@@ -5,6 +5,9 @@
    with credentials has one right answer. A node may refuse it, but must not give an older or a shorter one. Meanwhile
    a public file is replaced every second. No node that is ready may serve a version that was replaced 5 s ago.
 3. Everything is deleted. Within two minutes, the small node must accept a file of half its space.
+
+With more than three nodes, placement gives the small node only its share, so the others get twice its size as their
+space, and the whole network fills up. Each kind of 503 is counted with the beginning of its message.
 """
 
 import itertools
@@ -33,6 +36,11 @@ def content(key, version):
     return f"{key} {serial} ".encode().ljust(64) + NOISE[64:size]
 
 
+def outcome(answer):
+    reason = answer.elements("Message") if answer.status == 503 else []
+    return " ".join([str(answer.status), *(text[:70] for text in reason)])
+
+
 class Owner:
     """The only client of the keys below one prefix."""
 
@@ -44,8 +52,9 @@ class Owner:
     def write(self, at, key, version):
         allowed = self.versions.setdefault(key, [None])
         method, body = ("PUT", content(key, version)) if version else ("DELETE", None)
-        status = self.clients[at].s3(method, key, body).status
-        self.counts[f"node {at} {method} {status}"] += 1
+        answer = self.clients[at].s3(method, key, body)
+        status = answer.status
+        self.counts[f"node {at} {method} {outcome(answer)}"] += 1
         if status in (200, 204):
             allowed[:] = [version]
         elif status not in (*CHANGED_NOTHING, 507):
@@ -67,7 +76,7 @@ class Owner:
     def read(self, at, key):
         answer, allowed = self.clients[at].s3("GET", key), self.versions[key]
         is_right = {200: answer.body in (content(key, version) for version in allowed if version), 404: None in allowed}
-        self._judge(at, "GET", answer.status, is_right.get(answer.status, True), f"{key}: {answer.body[:40]}, not {allowed}")
+        self._judge(at, "GET", outcome(answer), is_right.get(answer.status, True), f"{key}: {answer.body[:40]}, not {allowed}")
 
     def list(self, at, prefix):
         """The prefix must have fewer keys than a page."""
@@ -75,7 +84,7 @@ class Owner:
         sizes = dict(zip(answer.elements("Key"), map(int, answer.elements("Size"))))
         keys = {key for key in self.versions if key.startswith(prefix)} | set(sizes)
         wrong = [key for key in keys if sizes.get(key) not in (version and version[1] for version in self.versions.get(key, []))]
-        self._judge(at, "LIST", answer.status, answer.status != 200 or not wrong, f"{prefix}: {wrong[:5]}")
+        self._judge(at, "LIST", outcome(answer), answer.status != 200 or not wrong, f"{prefix}: {wrong[:5]}")
 
     def _judge(self, at, operation, status, is_right, detail):
         self.counts[f"node {at} {operation} {status}" if is_right else "WRONG"] += 1
@@ -153,9 +162,12 @@ def main():
     parser.add_argument("--seconds", type=int, default=600, help="how long to overwrite and delete")
     parser.add_argument("--rate", type=float, default=20, help="writes a second, each with a read at every node and a list")
     parser.add_argument("--disk", type=int, default=256, help="the size of the small disk in MiB")
+    parser.add_argument("--nodes", type=int, default=5)
     arguments = parser.parse_args()
-    cluster = Cluster(Network().add_hosts(3), arguments.binary)
+    cluster = Cluster(Network().add_hosts(arguments.nodes), arguments.binary)
     cluster.nodes[-1].use_small_disk(arguments.disk)
+    for node in cluster.nodes[:-1] if arguments.nodes > 3 else []:
+        node.flags = ["--space", f"{2 * arguments.disk}MiB"]
     with cluster:
         play(cluster.nodes, arguments.seconds, arguments.rate)
 
