@@ -146,7 +146,7 @@ async fn inspect_network(client: &Client, status: &Value) -> Result<Vec<Finding>
     let standing = Standing::deserialize(status).map_err(|error| CommandError::Failed(format!("cannot read the status: {error}")))?;
     let (known, map): (Members, Value) = (client.json("/members").await?, client.json("/network").await?);
     let mut findings = Vec::from_iter(versions::check(status, &map));
-    if let Some(finding) = members::exclusion(&standing, &known, status["blobs"] != 0) {
+    if let Some(finding) = members::exclusion(&standing, &known, status["blobs"] != 0).or_else(|| reachability::without_relay(&known)) {
         // To such a node the voters seem to be lost, and the advice to recover or to create a history would do harm.
         findings.push(finding);
         return Ok(findings);

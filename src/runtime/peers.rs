@@ -13,6 +13,7 @@
 //!    hangs, they could otherwise use up the connections that votes and probes need.
 //! 7. A callback tests the direct path as it is now, so it uses neither a relay nor a pooled connection.
 
+mod clients;
 mod connector;
 mod enrolment;
 pub mod lan;
@@ -30,7 +31,7 @@ use actix_service::Service;
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use awc::error::{PayloadError, SendRequestError};
 use awc::http::header::{CONTENT_TYPE, HeaderValue, UPGRADE};
-use awc::http::{StatusCode, Uri};
+use awc::http::{Method, StatusCode, Uri};
 use awc::{Client, ClientRequest, Connector};
 use bytes::Bytes;
 use gossip_cdn_protocol::io::CallError;
@@ -45,7 +46,9 @@ use gossip_cdn_server::problem;
 use gossip_cdn_server::tls::OwnKey;
 use gossip_cdn_store::{Identity, Store};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
+use self::clients::Clients;
 pub(crate) use self::connector::Dialer;
 use self::connector::{AnotherNode, url};
 pub use self::enrolment::{EnrolmentError, ask_for_invitation};
@@ -72,36 +75,39 @@ const MOST_FOR_CLIENTS: usize = 1024;
 /// Calls other nodes.
 #[derive(Clone)]
 pub struct Peers {
-    nodes: Client,
-    pins: Client,
-    barriers: Client,
-    callbacks: Client,
+    nodes: Clients,
+    pins: Clients,
+    barriers: Clients,
+    callbacks: Clients,
     bootstraps: Client,
-    routes: Routes,
 }
 
 impl Peers {
     /// Call and use this on a thread with a local task set: an arbiter.
     pub fn new(own: &OwnKey, routes: Routes) -> Self {
-        let [nodes, pins, barriers] = [MOST, MOST_FOR_CLIENTS, MOST_FOR_CLIENTS].map(|most| client(own, routes.clone(), most));
-        let callbacks = client(own, Routes::default(), MOST);
-        Self { nodes, pins, barriers, callbacks, bootstraps: built(Connector::new(), MOST), routes }
+        let [nodes, pins, barriers] = [MOST, MOST_FOR_CLIENTS, MOST_FOR_CLIENTS].map(|most| Clients::new(own, routes.clone(), most));
+        let callbacks = Clients::new(own, Routes::default(), MOST);
+        Self { nodes, pins, barriers, callbacks, bootstraps: built(Connector::new(), MOST) }
     }
 
     /// Posts a request to a node.
     pub fn call(&self, target: Target, request: Envelope<Request>) -> impl Future<Output = Result<Envelope<Answer>, CallError>> + use<> {
         let kind = request.body.kind();
-        let client = self.client_for(kind).clone();
-        let url = url(&self.routes, request.sender, &target, &["/gossip/", kind.name()].concat());
+        let clients = self.clients_for(kind);
+        let http = clients.request(Method::POST, request.sender, &target, &["/gossip/", kind.name()].concat());
+        let (routes, begun) = (clients.routes.clone(), Instant::now());
         let json = json(&request.unnamed());
         async move {
-            let request = if kind == Kind::Callback { client.post(url).force_close() } else { client.post(url) };
-            let body = post(request, json?, kind.timeout()).await?;
+            let body = post(if kind == Kind::Callback { http.force_close() } else { http }, json?, kind.timeout()).await;
+            if body == Err(CallError::Unreachable) {
+                routes.on_unanswered(&target, begun);
+            }
+            let body = body?;
             kind.read_answer(&body).map_err(|fault| CallError::Malformed(fault.to_string()))
         }
     }
 
-    fn client_for(&self, kind: Kind) -> &Client {
+    fn clients_for(&self, kind: Kind) -> &Clients {
         if kind == Kind::Pin {
             &self.pins
         } else if kind == Kind::Barrier {
@@ -128,22 +134,22 @@ impl Peers {
 
     /// A client's request, addressed to another node. `Via` keeps that node from taking it for one of its own machine.
     pub fn passed_on(&self, from: NodeId, to: &Target, head: &actix_web::dev::RequestHead) -> ClientRequest {
-        let url = url(&self.routes, from, to, head.uri.path_and_query().map_or("/", |target| target.as_str()));
-        self.nodes.request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"))
+        let url = url(from, to, head.uri.path_and_query().map_or("/", |target| target.as_str()));
+        self.nodes.to(to).request_from(url, head).no_decompress().append_header(("via", "1.1 gossip-cdn"))
     }
 
     /// Whether a node answers, and is neither about to stop nor catching up after its start.
     pub async fn is_running(&self, from: NodeId, to: &Target) -> bool {
-        let url = url(&self.routes, from, to, "/readyz");
-        let Ok(answer) = send(self.nodes.get(url), Bytes::new(), SMALL_CALL, MAX_STATUS).await else { return false };
+        let request = self.nodes.request(Method::GET, from, to, "/readyz");
+        let Ok(answer) = send(request, Bytes::new(), SMALL_CALL, MAX_STATUS).await else { return false };
         let problem = serde_json::from_slice::<ReadinessProblem>(&answer.body);
         !problem.is_ok_and(|problem| matches!(problem.state(), Unreadiness::Stopping | Unreadiness::CatchingUp))
     }
 
     /// Asks a member for the newest version of a blob whose bytes it has.
     pub async fn surviving_version(&self, member: &Member, question: Envelope<BlobId>) -> Result<Option<Version>, CallError> {
-        let url = url(&self.routes, question.sender, &member.target(), "/gossip/surviving");
-        let body = post(self.nodes.post(url), json(&question.unnamed())?, SMALL_CALL).await?;
+        let request = self.nodes.request(Method::POST, question.sender, &member.target(), "/gossip/surviving");
+        let body = post(request, json(&question.unnamed())?, SMALL_CALL).await?;
         let version: Option<Version> = serde_json::from_slice(&body).map_err(|error| CallError::Malformed(error.to_string()))?;
         version.iter().try_for_each(|version| version.content.validate()).map_err(|error| CallError::Malformed(error.to_string()))?;
         Ok(version)
@@ -151,8 +157,8 @@ impl Peers {
 
     /// The status of a node, in JSON; `None` if it does not send it in time, or it is too long.
     async fn status(&self, from: NodeId, to: &Target, time_limit: Duration) -> Option<Bytes> {
-        let url = url(&self.routes, from, to, "/status");
-        let answer = send(self.nodes.get(url), Bytes::new(), time_limit, MAX_STATUS).await.ok()?;
+        let request = self.nodes.request(Method::GET, from, to, "/status");
+        let answer = send(request, Bytes::new(), time_limit, MAX_STATUS).await.ok()?;
         (answer.status == StatusCode::OK).then_some(answer.body)
     }
 }
@@ -200,11 +206,6 @@ pub fn host_of(url: &str) -> Option<String> {
     let authority = url.split_once("://")?.1;
     let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
     Some(host.to_owned())
-}
-
-/// A client for other nodes. It is not `Send`, so each thread that calls has its own.
-fn client(own: &OwnKey, routes: Routes, most: usize) -> Client {
-    built(Connector::new().connector(Dialer::new(own, routes).connector()), most)
 }
 
 /// The timeout covers the wait for a free connection, connecting, sending, and the head of the answer. awc has none for

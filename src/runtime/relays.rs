@@ -39,6 +39,13 @@ pub const PROTOCOL: &[u8] = b"gossip-cdn-relay";
 const CONNECTED: u8 = 1;
 /// A relay closes a standby connection that was not used for this long. Routers keep idle connections for longer.
 const STANDBY_LIFETIME: Duration = Duration::from_secs(60);
+/// How soon an idle standby connection is probed. When a router gets a new address, nobody can call its node until then.
+const STANDBY_KEEPALIVE: Duration = Duration::from_secs(2);
+/// The same for a connection between two ends. A relay has many more of these.
+const SPLICE_KEEPALIVE: Duration = Duration::from_secs(30);
+/// How long a request may stay unacknowledged: enough for three retransmissions over a long distance.
+#[cfg(target_os = "linux")]
+const UNACKNOWLEDGED_MILLIS: u32 = 4000;
 
 /// What a member asks of a relay. It takes 17 bytes: the number of the variant, and an id or zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +69,10 @@ impl RelayRequest {
         if self != Self::Standby && to_relay.read_u8().await? != CONNECTED {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the node does not answer as a relay"));
         }
-        with_keepalive(to_relay.into_tcp())
+        match self {
+            Self::Standby => with_keepalive(to_relay.into_tcp(), STANDBY_KEEPALIVE),
+            Self::Connect(_) => towards_target(to_relay.into_tcp()),
+        }
     }
 
     async fn read(from_member: &mut Stream) -> io::Result<Self> {
@@ -74,11 +84,19 @@ impl RelayRequest {
     }
 }
 
-/// Makes the system notice within half a minute that the other end of an idle connection has vanished.
-fn with_keepalive(tcp: TcpStream) -> io::Result<TcpStream> {
+/// Prepares a socket that sends requests to a hidden node. It fails soon if they are not acknowledged, because some calls
+/// would wait half a minute for their answer. The other direction carries payloads, whose reader may pause for longer.
+fn towards_target(tcp: TcpStream) -> io::Result<TcpStream> {
+    #[cfg(target_os = "linux")]
+    sockopt::set_tcp_user_timeout(&tcp, UNACKNOWLEDGED_MILLIS)?;
+    with_keepalive(tcp, SPLICE_KEEPALIVE)
+}
+
+/// Makes the system probe a connection that has been idle for so long, and close it if the other end has vanished.
+fn with_keepalive(tcp: TcpStream, idle: Duration) -> io::Result<TcpStream> {
     sockopt::set_socket_keepalive(&tcp, true)?;
-    sockopt::set_tcp_keepidle(&tcp, Duration::from_secs(20))?;
-    sockopt::set_tcp_keepintvl(&tcp, Duration::from_secs(3))?;
+    sockopt::set_tcp_keepidle(&tcp, idle)?;
+    sockopt::set_tcp_keepintvl(&tcp, Duration::from_secs(1))?;
     sockopt::set_tcp_keepcnt(&tcp, 3)?;
     Ok(tcp)
 }

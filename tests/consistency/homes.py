@@ -93,6 +93,12 @@ class Home:
         )
         self.hosts = [PrivateHost(router, number) for number in range(2, 2 + count)]
 
+    def change_address(self):
+        """The provider gives the router another public address, so all connections through it die silently."""
+        old, self.router.address = self.router.address, self.router.address + "0"
+        route = f"route replace default via {old.removesuffix('2')}1"
+        ip(f"address delete {old}/24 dev eth0", f"address add {self.router.address}/24 dev eth0", route, options=["-netns", self.router.name])
+
     def forward_port(self):
         """Forwards the router's port to the first host, and returns the URL under which that is reached now."""
         nft(self.router, f"add rule ip home forwarded iifname eth0 tcp dport {PORT} dnat to {self.hosts[0].address}")

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from client import BUCKET, now
-from cluster import Failure, argument_parser, wait_until
+from cluster import argument_parser, expect, wait_until
 from homes import PORT, Home, LocalClient, Machine, block, entered, limit_rate, unblock, unplug
 from network import Network
 
@@ -25,11 +25,6 @@ MIB = 1 << 20
 FAILOVER = 10
 # The speed of a relayed transfer, as a share of a direct one.
 SPEED = 0.8
-
-
-def expect(claim, otherwise):
-    if not claim:
-        raise Failure(otherwise)
 
 
 class Scenario:
@@ -113,7 +108,7 @@ def five_nodes(scenario):
 
 def fail_over(scenario, remaining):
     lost = now()
-    wait_until("everything works without that relay", lambda: scenario.works(remaining, timeout=2))
+    wait_until("everything works again", lambda: scenario.works(remaining, timeout=2))
     scenario.check("everything works again after", f"{now() - lost:.1f} s", now() - lost <= FAILOVER)
 
 
@@ -121,7 +116,8 @@ def killed_relay(scenario):
     """Three homes with the same private address, and two servers, of which the founder is killed."""
     servers, homes = five_nodes(scenario)
     expect(servers[1].output("members").count("through a relay") == 3, "`members` does not show the relays")
-    expect("through a relay" in homes[0].output("doctor"), "`doctor` does not show the relays")
+    diagnosis = homes[0].output("doctor")
+    expect("through a relay" in diagnosis and "--advertise" not in diagnosis, diagnosis)
     # The parts of an upload are forwarded to the node at which it began.
     upload = {"uploadId": scenario.s3(homes[0], "POST", "parts", query={"uploads": ""}).elements("UploadId")[0]}
     tag = scenario.s3(homes[1], "PUT", "parts", b"one part", query=upload | {"partNumber": 1}).headers["etag"]
@@ -140,6 +136,23 @@ def vanished_relay(scenario):
     fail_over(scenario, servers + homes)
 
 
+def new_address(scenario):
+    """A home's router gets a new public address. Later the home's disk is lost, and it is restored from a backup."""
+    servers, home = [scenario.server() for _ in range(2)], scenario.home()
+    hidden = scenario.on(*home.hosts)
+    scenario.form(servers[0], [servers[1], hidden])
+    expect(scenario.works([*servers, hidden]), "the network does not work")
+    home.change_address()
+    fail_over(scenario, [*servers, hidden])
+
+    hidden.output("backup", "saved")
+    hidden.kill()
+    shutil.rmtree(hidden.folder / "gossip-cdn-data")
+    hidden.output("restore", "saved", "--data", f"gossip-cdn-data/node-{PORT}")
+    hidden.start(servers[0].output("invite")).wait_until_ready()
+    wait_until("the restored node works", lambda: scenario.works([*servers, hidden]))
+
+
 def office(scenario):
     """Two hidden nodes in one office talk directly. `doctor` says that everything depends on the only server."""
     server, desks = scenario.server(), [scenario.on(host) for host in scenario.home(2).hosts]
@@ -149,6 +162,8 @@ def office(scenario):
     expect(scenario.s3(desks[1], "GET", "large").body == body, "the other desk cannot read it")
     expect(all(desk.relays() for desk in desks) and server.metric("relayed_bytes_total") < MIB, "it was relayed")
     expect("strong writes and new copies depend on it" in desks[0].output("doctor"), "`doctor` does not warn")
+    server.kill()
+    wait_until("`doctor` names the lost relay", lambda: "its relays do not answer" in desks[0].run("doctor").stdout)
 
 
 def hidden_founder(scenario):
@@ -295,7 +310,7 @@ def speed(scenario):
 
 
 def main():
-    usual = killed_relay, vanished_relay, office, hidden_founder, firewall, open_network, hostile_relay
+    usual = killed_relay, vanished_relay, new_address, office, hidden_founder, firewall, open_network, hostile_relay
     scenarios = {scenario.__name__: scenario for scenario in (*usual, speed)}
     parser = argument_parser(__doc__, "debug")
     parser.add_argument("names", nargs="*", metavar="SCENARIO", help=", ".join(scenarios))

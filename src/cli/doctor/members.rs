@@ -93,17 +93,13 @@ fn has_owner_key(known: &Members) -> bool {
 /// The node was invited, but has never met a member.
 fn not_joined(standing: &Standing, known: &Members) -> Option<Finding> {
     let entrances = list(&standing.entrances).filter(|_| is_alone(known))?;
-    let otherwise = if has_owner_key(known) {
-        format!(
-            "give this node the address of a running member: curl -u \"$(cat DATA_FOLDER/admin-key)\" --json \
-             '{{\"address\": \"http://MEMBER:7701\"}}' {}/members",
-            printable(&standing.address)
-        )
-    } else {
-        REINVITE.to_owned()
-    };
+    let otherwise = if has_owner_key(known) { "run `gossip-cdn introduce URL` here, with the URL of a running member" } else { REINVITE };
+    let remedy = format!(
+        "check that a member runs there. If it is behind NAT, run `gossip-cdn introduce {}` on its machine; otherwise {otherwise}",
+        printable(&standing.address)
+    );
     let detail = format!("this node has not joined its network yet: no member has accepted it at {entrances}");
-    Some(Finding::fault(CHECK, detail, format!("check that a member runs there and is reachable from this machine; otherwise {otherwise}")))
+    Some(Finding::fault(CHECK, detail, remedy))
 }
 
 /// Single addresses that reject this node, which says nothing about the rest of the network.
@@ -175,9 +171,10 @@ fn states(standing: &Standing, known: &Members) -> Finding {
     }
 }
 
-/// An address that several living nodes advertise. A dead one may have had it before.
+/// An address that several living nodes advertise. A dead one may have had it before, and hidden ones may be in
+/// different homes.
 fn shared_address(known: &Members) -> Option<&str> {
-    let lives = |member: &&MemberResponse| matches!(member.state, Alive | Suspect);
+    let lives = |member: &&MemberResponse| matches!(member.state, Alive | Suspect) && member.relays.is_empty();
     let mut seen = BTreeSet::new();
     known.members.iter().filter(lives).map(|member| member.address.as_str()).find(|address| !seen.insert(*address))
 }

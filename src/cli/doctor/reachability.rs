@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_schema::members::Members;
+use gossip_cdn_schema::members::{MemberStatus, Members};
 use serde_json::Value;
 
 use super::Finding;
@@ -13,6 +13,21 @@ const CHECK: &str = "connections";
 /// The findings for a node that is inside its network. A node that is alone has none.
 pub(super) fn check(status: &Value, known: &Members) -> Vec<Finding> {
     [own(status, known), uncallable(status), single_relay(known)].into_iter().flatten().collect()
+}
+
+/// The node is hidden, and none of its relays is running. Other hidden members then seem to be lost, although they run.
+pub(super) fn without_relay(known: &Members) -> Option<Finding> {
+    let relays = &known.own_entry()?.relays;
+    let is_up = |id: &String| {
+        known.members.iter().any(|member| member.id == *id && matches!(member.state, MemberStatus::Alive | MemberStatus::Suspect))
+    };
+    (!relays.is_empty() && !relays.iter().any(is_up)).then(|| {
+        let relays = addresses(known, relays.iter().map(String::as_str));
+        let detail = format!("this node is behind NAT or a firewall, and its relays do not answer: {relays}. Other hidden nodes may seem dead");
+        let remedy = "check this machine's connection, and start those nodes. If they are gone or have moved, run `gossip-cdn introduce URL` \
+                      on each hidden node, with the URL of a member that accepts connections (see docs/nat.md)";
+        Finding::fault(CHECK, detail, remedy)
+    })
 }
 
 fn texts<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a str> {
@@ -58,6 +73,9 @@ fn own(status: &Value, known: &Members) -> Option<Finding> {
         "direct" => {
             Finding::fault(CHECK, format!("{blocked} cannot connect to this node at {address}, although other members can"), remedy)
         }
+        _ if known.members.iter().any(|member| !member.is_self && member.state == MemberStatus::Alive) => {
+            Finding::unknown(CHECK, "no member has called this node since its start")
+        }
         _ => return None,
     })
 }
@@ -101,6 +119,10 @@ mod tests {
         let members = [member("home", json!(["a"])), member("a", json!([])), member("b", json!([]))];
         assert_eq!(verdicts("relayed", &members), [Verdict::Fine]);
         assert_eq!(verdicts("relayed", &members[..2]), [Verdict::Fine, Verdict::Warning]);
+        let mut down = members.clone();
+        down[1]["state"] = "dead".into();
+        let is_stranded = |members: &[Value]| without_relay(&serde_json::from_value(json!({"members": members})).unwrap()).is_some();
+        assert!(is_stranded(&down) && !is_stranded(&members));
         assert_eq!([verdicts("unreachable", &members), verdicts("direct", &members)], [[Verdict::Fault]; 2]);
     }
 }

@@ -74,9 +74,8 @@ pub(crate) async fn invite(
     let seed = clock::entropy().map_err(Error::internal)?;
     // A newcomer believes the first list of members that it gets, so it must get it from a node that it will trust.
     let is_trusted = |member: &&Member| members.first().is_some_and(|me| [me.owner(), OwnerId::FOUNDER].contains(&member.owner()));
-    // If all those are hidden, the newcomer needs a guest that relays for them. It takes only entrances from that guest.
-    let needs_relay = members.iter().filter(is_trusted).all(|member| !member.relays().is_empty() || member.state != MemberState::Alive);
-    let is_relay = |member: &Member| needs_relay && members.first().is_some_and(|me| me.relays().contains(&member.id));
+    // They may all be hidden, so it also needs the guests that relay for this node.
+    let is_relay = |member: &Member| members.first().is_some_and(|me| me.relays().contains(&member.id));
     let entrances = entrances(members.iter().filter(|member| is_trusted(member) || is_relay(member)));
     let invitation = match &query.owner {
         None if !query.vote => key.invite(seed, until, nodes, entrances),

@@ -14,7 +14,7 @@
 //! 4. Only a trusted witness can make this node count as unreachable. A guest can at most become one of its relays.
 //! 5. The periodic work depends on [`MAX_WITNESSES`], and not on the number of members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Membership;
@@ -28,8 +28,12 @@ use crate::model::time::Instant;
 pub const MAX_WITNESSES: usize = 16;
 /// How often a node repeats the check if nothing suggests a change.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How soon a witness is asked again if its answer is missing or in doubt.
+const RETRY: Duration = Duration::from_secs(6);
 /// So many callbacks of one witness must fail in a row.
 const CONFIRMED: u32 = 2;
+/// After so many, which take a quarter of a minute, the obstacle is taken to be lasting.
+const LASTING: u32 = 4;
 /// A live witness is dropped when so many requests in a row have not reached it.
 const MAX_SILENCES: u32 = 3;
 /// After so many of its own exchanges without a call from any member, a node asks for a callback. A node is called
@@ -58,6 +62,11 @@ impl Witness {
     fn is_blocked(&self) -> bool {
         self.misses >= CONFIRMED
     }
+
+    /// Whether this node could not even ask it.
+    fn is_useless(&self) -> bool {
+        self.silences > 0 && self.misses == 0 && !self.is_asked
+    }
 }
 
 /// The callbacks that this node has asked for, and the relays that follow from them.
@@ -70,6 +79,8 @@ pub(crate) struct Callbacks {
     uncalled: u32,
     /// Whether any member has called since the start.
     was_called: bool,
+    /// A trusted member that has reported a failed call since the last call arrived.
+    complainant: Option<NodeId>,
     next_check: Instant,
 }
 
@@ -77,7 +88,7 @@ impl Callbacks {
     /// For a node that had these relays in its last run.
     pub(crate) fn new(relays: Vec<NodeId>, now: Instant) -> Self {
         let witnesses = relays.iter().map(|relay| (*relay, Witness { misses: CONFIRMED, ..Witness::default() })).collect();
-        Self { witnesses, relays, uncalled: 0, was_called: false, next_check: now + CHECK_INTERVAL }
+        Self { witnesses, relays, uncalled: 0, was_called: false, complainant: None, next_check: now + CHECK_INTERVAL }
     }
 
     pub(crate) fn relays(&self) -> &[NodeId] {
@@ -85,18 +96,22 @@ impl Callbacks {
     }
 
     /// A member has called this node, in whatever way.
-    pub(crate) fn on_called(&mut self) {
-        (self.uncalled, self.was_called) = (0, true);
+    pub(crate) fn on_called(&mut self, by: NodeId, now: Instant) {
+        // Without a relay the call was direct, so the obstacle may be gone.
+        if let Some(witness) = self.witnesses.get_mut(&by).filter(|_| self.relays.is_empty()) {
+            witness.due = witness.due.min(now + RETRY);
+        }
+        (self.uncalled, self.was_called, self.complainant) = (0, true, None);
     }
 
     /// A member reports that its last call to this node has failed, so the next check is due.
-    pub(crate) fn on_complaint(&mut self, now: Instant) {
+    pub(crate) fn on_complaint(&mut self, by: NodeId, members: &Membership, now: Instant) {
         self.next_check = now;
+        self.complainant = Some(by).filter(|by| members.trusts(*by)).or(self.complainant);
     }
 
-    /// This node has completed an exchange. Returns the member to ask for a callback now, if any: `candidate`, or a
-    /// witness whose turn has come.
-    pub(crate) fn on_exchanged(&mut self, candidate: Option<NodeId>, members: &Membership, now: Instant) -> Option<NodeId> {
+    /// This node has completed an exchange with `peer`. Returns the member to ask for a callback now, if any.
+    pub(crate) fn on_exchanged(&mut self, peer: NodeId, members: &Membership, now: Instant) -> Option<NodeId> {
         self.uncalled = self.uncalled.saturating_add(1);
         if self.uncalled == QUIET {
             self.next_check = now;
@@ -109,7 +124,10 @@ impl Callbacks {
         let is_overdue =
             |id: NodeId, witness: &Witness| witness.misses > 0 && !witness.is_asked && witness.due <= now && members.is_live(id);
         let overdue = self.witnesses.iter().find(|(id, witness)| is_overdue(**id, witness)).map(|(id, _)| *id);
-        let chosen = overdue.or_else(|| candidate.filter(|id| self.is_due(*id, now) && self.make_room(*id, members)))?;
+        let chosen = overdue.or_else(|| {
+            let candidate = self.candidate(peer, members);
+            (self.is_due(candidate, members, now) && self.make_room(candidate, members)).then_some(candidate)
+        })?;
         if overdue.is_none() {
             self.next_check = now + CHECK_INTERVAL;
         }
@@ -117,16 +135,26 @@ impl Callbacks {
         Some(chosen)
     }
 
+    /// The peer, or one of its relays. Those are better witnesses, and lead to the few reachable members of a large
+    /// network. But the peer may be hidden only from others, and may be all that this node reaches.
+    fn candidate(&self, peer: NodeId, members: &Membership) -> NodeId {
+        let is_new = |id: &NodeId| !self.witnesses.contains_key(id) && members.is_live(*id);
+        let is_urgent = !self.was_called || self.complainant == Some(peer);
+        let relays = members.member(peer).map_or(&[][..], Member::relays);
+        is_urgent.then_some(peer).iter().chain(relays).copied().find(is_new).unwrap_or(peer)
+    }
+
     /// Whether to ask a member for an ordinary call. Otherwise a hidden node that happens not to be called for a while
     /// would take itself for unreachable.
     pub(crate) fn needs_call(&self) -> bool {
-        (self.uncalled >= QUIET || !self.was_called) && self.witnesses.values().any(Witness::is_blocked)
+        (self.uncalled >= QUIET || !self.was_called) && (self.complainant.is_some() || self.witnesses.values().any(Witness::is_blocked))
     }
 
-    fn is_due(&self, id: NodeId, now: Instant) -> bool {
+    fn is_due(&self, id: NodeId, members: &Membership, now: Instant) -> bool {
         match self.witnesses.get(&id) {
             Some(witness) if witness.is_asked || witness.misses > 0 => false,
             None if self.witnesses.len() < MAX_WITNESSES => true,
+            None if !members.is_hidden(id) && self.witnesses.values().any(Witness::is_useless) => true,
             Some(_) | None => self.next_check <= now,
         }
     }
@@ -137,7 +165,8 @@ impl Callbacks {
             return true;
         }
         let spare = self.witnesses.iter().filter(|(id, witness)| !witness.is_asked && !self.relays.contains(id));
-        let dropped = spare.min_by_key(|(id, witness)| (members.is_live(**id), witness.is_blocked())).map(|(id, _)| *id);
+        let dropped =
+            spare.min_by_key(|(id, witness)| (members.is_live(**id), !witness.is_useless(), witness.is_blocked())).map(|(id, _)| *id);
         dropped.is_some_and(|id| self.witnesses.remove(&id).is_some())
     }
 
@@ -172,7 +201,7 @@ impl Callbacks {
             Some(witness) if is_busy && witness.misses == 0 || witness.silences + 1 >= MAX_SILENCES => drop(self.witnesses.remove(&by)),
             Some(witness) => {
                 witness.silences += u32::from(!is_busy);
-                (witness.is_asked, witness.due) = (false, now + CHECK_INTERVAL / 10);
+                (witness.is_asked, witness.due) = (false, now + RETRY);
             }
             None => {}
         }
@@ -194,14 +223,22 @@ impl Callbacks {
     }
 
     /// The live members that cannot call this node at its address.
-    pub(crate) fn blocked<'a>(&'a self, members: &'a Membership) -> impl Iterator<Item = NodeId> + 'a {
-        self.witnesses.iter().filter(|(id, witness)| witness.is_blocked() && members.is_live(**id)).map(|(id, _)| *id)
+    pub(crate) fn blocked(&self, members: &Membership) -> BTreeSet<NodeId> {
+        let witnesses = self.witnesses.iter().filter(|(_, witness)| witness.is_blocked()).map(|(id, _)| *id);
+        let complainant = self.complainant.filter(|_| self.uncalled >= UNREACHABLE_AFTER);
+        witnesses.chain(complainant).filter(|id| members.is_live(*id)).collect()
+    }
+
+    /// Whether this node has no relays, although a live member has long been unable to call it. That happens only in an
+    /// open network. Its neighbours behind the same router may still call it.
+    pub(crate) fn is_lastingly_blocked(&self, members: &Membership) -> bool {
+        self.relays.is_empty() && self.witnesses.iter().any(|(id, witness)| witness.misses >= LASTING && members.is_live(*id))
     }
 
     pub(crate) fn reachability(&self, members: &Membership) -> Reachability {
         let is_open =
             |(id, witness): (&NodeId, &Witness)| (witness.is_asked || witness.misses > 0) && members.trusts(*id) && members.is_live(*id);
-        if self.uncalled >= UNREACHABLE_AFTER && self.blocked(members).any(|id| members.trusts(id)) {
+        if self.uncalled >= UNREACHABLE_AFTER && self.blocked(members).iter().any(|id| members.trusts(*id)) {
             Reachability::Unreachable
         } else if self.was_called {
             if self.relays.is_empty() { Reachability::Direct } else { Reachability::Relayed }
@@ -289,7 +326,7 @@ mod tests {
     fn hidden_from(witnesses: std::ops::Range<u8>, members: &Membership) -> Callbacks {
         let mut callbacks = Callbacks::new(vec![], START);
         for witness in witnesses.map(id) {
-            assert_eq!(callbacks.on_exchanged(Some(witness), members, START), Some(witness));
+            assert_eq!(callbacks.on_exchanged(witness, members, START), Some(witness));
             assert!(!callbacks.on_miss(witness, START));
             callbacks.choose_relays(members);
         }
@@ -299,8 +336,8 @@ mod tests {
     #[test]
     fn a_node_that_has_been_called_believes_only_the_second_miss() {
         let (members, mut callbacks) = (network(2..3), Callbacks::new(vec![], START));
-        callbacks.on_called();
-        callbacks.on_exchanged(Some(id(2)), &members, START);
+        callbacks.on_called(id(2), START);
+        callbacks.on_exchanged(id(2), &members, START);
         assert!(callbacks.on_miss(id(2), START) && !callbacks.choose_relays(&members));
         assert!(!callbacks.on_miss(id(2), START) && callbacks.choose_relays(&members));
         assert_eq!((callbacks.relays(), callbacks.reachability(&members)), (&[id(2)][..], Reachability::Relayed));
@@ -322,10 +359,10 @@ mod tests {
         let members = network(2..5);
         let mut callbacks = hidden_from(2..5, &members);
         assert_eq!(callbacks.reachability(&members), Reachability::Checking);
-        (1..OTHER_RELAYS_AFTER).for_each(|_| _ = callbacks.on_exchanged(None, &members, START));
+        (1..OTHER_RELAYS_AFTER).for_each(|_| _ = callbacks.on_exchanged(id(2), &members, START));
         assert_eq!(callbacks.reachability(&members), Reachability::Unreachable);
         assert!(callbacks.choose_relays(&members) && callbacks.relays().contains(&id(4)));
-        callbacks.on_called();
+        callbacks.on_called(id(2), START);
         assert_eq!(callbacks.reachability(&members), Reachability::Relayed);
     }
 
@@ -334,9 +371,9 @@ mod tests {
         let (members, mut callbacks) = (network(2..102), Callbacks::new(vec![], START));
         let mut asked_at = |now| {
             let ask = |peer: &NodeId| {
-                let asked = callbacks.on_exchanged(Some(*peer), &members, now);
+                let asked = callbacks.on_exchanged(*peer, &members, now);
                 asked.inspect(|by| callbacks.on_success(*by, &members, now));
-                callbacks.on_called();
+                callbacks.on_called(id(2), START);
                 callbacks.check();
                 asked.is_some()
             };

@@ -175,7 +175,7 @@ impl<S: Store> Node<S> {
             incompatible: self.incompatible_members().collect(),
             foreign_callers: self.foreign_callers.recent(now.instant).map(|(address, ())| address.clone()).collect(),
             reachability: self.reachability(),
-            blocked_callers: self.callbacks.blocked(&self.membership).collect(),
+            blocked_callers: Vec::from_iter(self.callbacks.blocked(&self.membership)),
             uncallable: self.uncallable(now),
             bootstraps: self.contacts.registrations(),
             counters: self.counters,

@@ -35,7 +35,7 @@ impl<S: Store> Node<S> {
             Err(refusal) => return Ok(Some(Err(refusal))),
         };
         self.heard(now, from, request.incarnation, out);
-        self.callbacks.on_called();
+        self.callbacks.on_called(from, now.instant);
         if let Err(refusal) = self.give_place(now, from, &request.body) {
             return Ok(Some(Err(refusal)));
         }
@@ -252,8 +252,9 @@ impl<S: Store> Node<S> {
 
     /// The node `found` is where `peer` should be, so `peer` is not reached.
     fn on_address_taken(&mut self, now: Now, purpose: &Purpose, peer: NodeId, found: NodeId, out: &mut Outbox) -> CallError {
-        // Two homes may use the same private address. For a hidden member, this only means that there is no direct route.
-        if matches!(purpose, Purpose::Callback(..)) || self.membership.member(peer).is_some_and(|member| !member.relays().is_empty()) {
+        // Two homes may use the same private address. If either end is hidden, this only means that there is no direct route.
+        let has_relays = |id| self.membership.member(id).is_some_and(|member| !member.relays().is_empty());
+        if matches!(purpose, Purpose::Callback(..)) || has_relays(peer) || has_relays(self.id()) {
             return CallError::Unreachable;
         }
         // In a closed network it may be the same node with a new key, which it shows when it is asked for its members.

@@ -6,8 +6,6 @@
 //! 2. In a closed network, a callback goes only to the address that the member has signed.
 //! 3. A failed callback says nothing about the life of either node, so the failure detector ignores it.
 
-use rand::seq::IndexedRandom as _;
-
 use crate::io::{CallError, Event, Outbox, Output, Persist, Refusal};
 use crate::model::calls::{PeerCall, Target};
 use crate::model::ids::NodeId;
@@ -40,14 +38,9 @@ impl<S: Store> Node<S> {
     /// a callback if one is due.
     pub(super) fn check_reachability(&mut self, now: Now, peer: NodeId, has_complained: bool, out: &mut Outbox) {
         if has_complained {
-            self.callbacks.on_complaint(now.instant);
+            self.callbacks.on_complaint(peer, &self.membership, now.instant);
         }
-        // A hidden member is no witness, but its relays are. So the few reachable members of a network are soon found.
-        let candidate = match self.membership.member(peer).filter(|_| self.membership.is_hidden(peer)) {
-            Some(hidden) => hidden.relays().choose(&mut self.rng).copied().filter(|relay| self.membership.is_live(*relay)),
-            None => Some(peer),
-        };
-        if let Some(witness) = self.callbacks.on_exchanged(candidate, &self.membership, now.instant) {
+        if let Some(witness) = self.callbacks.on_exchanged(peer, &self.membership, now.instant) {
             self.ask_for_callback(now, witness, out);
         }
         if let Some(target) = self.membership.target(peer).filter(|_| self.callbacks.needs_call()) {
@@ -142,7 +135,8 @@ impl<S: Store> Node<S> {
     /// Tells the history whether this node can be called, and reports when that begins or ceases to be impossible.
     pub(super) fn notice_reachability(&mut self, now: Now, out: &mut Outbox) {
         let reachability = self.reachability();
-        self.history.on_reachability(reachability.is_called(), reachability == Reachability::Unreachable, now.instant);
+        let is_unfit = reachability == Reachability::Unreachable || self.callbacks.is_lastingly_blocked(&self.membership);
+        self.history.on_reachability(reachability.is_called() && !is_unfit, is_unfit, now.instant);
         let before = std::mem::replace(&mut self.last_reachability, reachability);
         if (before == Reachability::Unreachable) != (reachability == Reachability::Unreachable) {
             out.push(Output::Event(Event::Reachability(reachability)));

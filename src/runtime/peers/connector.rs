@@ -2,8 +2,7 @@
 //!
 //! 1. Nothing is sent until mutual TLS has authenticated the expected node.
 //! 2. Pooled connections are keyed by the ids of both nodes as well as the address, so a connection is never reused for
-//!    a different node. The key also changes with the node's relays, so no call waits on a relay that is known to be
-//!    down.
+//!    a different node.
 //! 3. A connection to a hidden node takes whichever path gets through first ([`crate::relays`]).
 
 use std::io;
@@ -31,10 +30,9 @@ pub(super) struct AnotherNode(pub(super) NodeId);
 
 /// The URL of a path at a node. A client keeps connections by this URL up to the path. So it names both ends: `from`,
 /// because this node can take a new key, and the key of `to`, if the caller knows who should answer.
-pub(super) fn url(routes: &Routes, from: NodeId, to: &Target, path: &str) -> String {
-    let relays = to.key.and_then(|key| routes.tag(key)).map_or(String::new(), |tag| format!(":{tag:x}"));
+pub(super) fn url(from: NodeId, to: &Target, path: &str) -> String {
     let key = to.key.map_or(String::new(), |key| key.to_string());
-    format!("http://{from}:{key}{relays}@{}{path}", authority(&to.address))
+    format!("http://{from}:{key}@{}{path}", authority(&to.address))
 }
 
 /// The host and the port of a base URL. Its scheme says how clients connect. Nodes have their own TLS, whose connector
@@ -47,7 +45,7 @@ fn authority(address: &str) -> String {
 
 /// The node that a URL made by [`url`] expects.
 fn expected(url: &Uri) -> Option<NodeId> {
-    url.authority()?.as_str().split_once('@')?.0.split(':').nth(1)?.parse().ok()
+    url.authority()?.as_str().split_once('@')?.0.split_once(':')?.1.parse().ok()
 }
 
 /// Opens connections with this node's key.
@@ -147,10 +145,10 @@ mod tests {
             ("https://[::1]", "[::1]:443"),
             ("http://[::1]:1", "[::1]:1"),
         ] {
-            let url = url(&Routes::default(), from, &Target::new(Some(to), address.into()), "/x");
+            let url = url(from, &Target::new(Some(to), address.into()), "/x");
             assert_eq!(url, format!("http://{from}:{to}@{authority}/x"));
             assert_eq!(expected(&url.parse().unwrap()), Some(to));
         }
-        assert_eq!(expected(&url(&Routes::default(), from, &Target::new(None, "http://a:1".into()), "/x").parse().unwrap()), None);
+        assert_eq!(expected(&url(from, &Target::new(None, "http://a:1".into()), "/x").parse().unwrap()), None);
     }
 }

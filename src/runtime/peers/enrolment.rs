@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use awc::Client;
+use awc::http::Method;
 use bytes::Bytes;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::CallError;
@@ -14,7 +14,7 @@ use gossip_cdn_server::tls::OwnKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{MOST, client, json, post, send, url};
+use super::{Clients, MOST, json, post, send};
 use crate::enrolment::pake::KeyExchange;
 use crate::enrolment::{BEGIN, Challenge, Outcome, PROVE, Password};
 use crate::relays::Routes;
@@ -55,7 +55,7 @@ pub async fn ask_for_invitation(address: &str, password: &Password, cluster: &st
     let public = key.public().ok_or_else(|| std::io::Error::other("cannot create a TLS key"))?;
     let head =
         Envelope { version: VERSION, cluster: cluster.to_owned(), sender: NodeId::from_public_key(&public.0), incarnation: 0, body: () };
-    let joiner = Joiner { client: client(&key, Routes::default(), MOST), head, password };
+    let joiner = Joiner { clients: Clients::new(&key, Routes::default(), MOST), head, password };
     let (mut pause, mut logged) = (FIRST_PAUSE, String::new());
     loop {
         match joiner.attempt(address).await {
@@ -73,7 +73,7 @@ pub async fn ask_for_invitation(address: &str, password: &Password, cluster: &st
 }
 
 struct Joiner<'a> {
-    client: Client,
+    clients: Clients,
     head: Envelope<()>,
     password: &'a Password,
 }
@@ -116,7 +116,8 @@ impl Joiner<'_> {
     async fn accept(&self, address: &str, member: NodeId, text: &str) -> Result<Invitation, AttemptError> {
         let invitation: Invitation = text.parse().map_err(|_| AttemptError::Transient(format!("{address} sent an invalid invitation")))?;
         for entrance in &invitation.entrances {
-            let request = self.client.get(self.url(Some(member), &entrance.address, "/healthz"));
+            let request =
+                self.clients.request(Method::GET, self.head.sender, &Target::new(Some(member), entrance.address.clone()), "/healthz");
             if send(request, Bytes::new(), SMALL_CALL, MAX_BODY).await.is_err() {
                 return Err(AttemptError::Transient(format!(
                     "the node at {address} advertises {}, which is unreachable from here; restart that node with --advertise {address}",
@@ -127,10 +128,6 @@ impl Joiner<'_> {
         Ok(invitation)
     }
 
-    fn url(&self, member: Option<NodeId>, address: &str, path: &str) -> String {
-        url(&Routes::default(), self.head.sender, &Target::new(member, address.to_owned()), path)
-    }
-
     async fn call<T: DeserializeOwned>(
         &self,
         address: &str,
@@ -139,8 +136,9 @@ impl Joiner<'_> {
         body: impl Serialize,
     ) -> Result<T, AttemptError> {
         let calling = async {
-            let url = self.url(member, address, &format!("/gossip/{route}"));
-            let answer = post(self.client.post(url), json(&self.head.saying(body).unnamed())?, SMALL_CALL).await?;
+            let request =
+                self.clients.request(Method::POST, self.head.sender, &Target::new(member, address.to_owned()), &format!("/gossip/{route}"));
+            let answer = post(request, json(&self.head.saying(body).unnamed())?, SMALL_CALL).await?;
             serde_json::from_slice(&answer).map_err(|error| CallError::Malformed(error.to_string()))
         };
         calling.await.map_err(|error| match error {

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use awc::http::Method;
 use bytes::Bytes;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::wire::{Envelope, PayloadRequest};
 use gossip_cdn_protocol::{ContentHash, Member};
 use gossip_cdn_store::{decode, groups};
 
-use super::{Peers, json, post, url};
+use super::{Peers, json, post};
 
 /// How long a holder may take for one range.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,10 +69,10 @@ impl RemotePayload {
 
     async fn ask(&self, holder: &Member, range: &Range<u64>, is_patient: bool) -> Result<Bytes, CallError> {
         let request = self.head.saying(PayloadRequest { hash: self.hash, offset: range.start, end: range.end });
-        let url = url(&self.peers.routes, self.head.sender, &holder.target(), "/gossip/payload");
+        let http = || self.peers.nodes.request(Method::POST, self.head.sender, &holder.target(), "/gossip/payload");
         let body = json(&request.unnamed())?;
         for _ in 0..BUSY_TRIES {
-            match post(self.peers.nodes.post(&url), body.clone(), TIMEOUT).await {
+            match post(http(), body.clone(), TIMEOUT).await {
                 Err(CallError::Busy) if is_patient => tokio::time::sleep(BUSY_PAUSE).await,
                 answer => return answer,
             }

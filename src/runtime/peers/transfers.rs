@@ -20,8 +20,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use awc::ClientResponse;
 use awc::error::PayloadError;
-use awc::{Client, ClientResponse};
+use awc::http::Method;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
@@ -39,7 +40,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use super::throttle::{LeakyBucket, Rate, Throttle};
-use super::{MOST, client, head, own_key, url};
+use super::{Clients, MOST, head, own_key};
 use crate::relays::Routes;
 
 /// How long a holder may send nothing.
@@ -137,13 +138,9 @@ impl TransferWorker {
         self.store.room_to_fetch(&fetch.wants).unwrap_or(true)
     }
 
-    fn route_to(&self, holder: Target, client: Client) -> Route {
-        Route { client, routes: self.routes.clone(), head: head(&self.store, &self.cluster), holder }
-    }
-
     /// Runs until its [`Transfers`] is gone. Must run on a thread with a local task set.
     pub async fn run(mut self) {
-        let client = client(&own_key(&self.store), self.routes.clone(), MOST);
+        let clients = Clients::new(&own_key(&self.store), self.routes.clone(), MOST);
         let (mut said, bucket) = (None, LeakyBucket::new());
         let mut running: FuturesUnordered<LocalBoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
@@ -157,7 +154,7 @@ impl TransferWorker {
                         drop(done.send(refused(&fetch)));
                     }
                     Some((fetch, rate, done)) => {
-                        let route = self.route_to(fetch.from.clone(), client.clone());
+                        let route = Route { clients: clients.clone(), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
                         running.push(Box::pin(carry(route, self.store.clone(), bucket.throttle(rate), fetch, done)));
                     }
                     None => return,
@@ -175,8 +172,7 @@ fn refused(fetch: &Fetch) -> Results {
 
 /// The way to one holder, and the envelope of the requests to it.
 struct Route {
-    client: Client,
-    routes: Routes,
+    clients: Clients,
     head: Envelope<()>,
     holder: Target,
 }
@@ -206,11 +202,16 @@ async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut
     }
 }
 
-async fn post(Route { client, routes, head, holder }: &Route, path: &str, body: impl Serialize) -> Result<ClientResponse, FetchError> {
+async fn post(Route { clients, head, holder }: &Route, path: &str, body: impl Serialize) -> Result<ClientResponse, FetchError> {
     let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchError::Local)?;
-    let url = url(routes, head.sender, holder, path);
-    let request = client.post(url).content_type("application/json").no_decompress().timeout(IDLE).send_body(json);
-    let response = request.await.map_err(|_| FetchError::Unreachable)?;
+    let begun = Instant::now();
+    let request = clients
+        .request(Method::POST, head.sender, holder, path)
+        .content_type("application/json")
+        .no_decompress()
+        .timeout(IDLE)
+        .send_body(json);
+    let response = request.await.inspect_err(|_| clients.routes.on_unanswered(holder, begun)).map_err(|_| FetchError::Unreachable)?;
     match response.status().as_u16() {
         200 => Ok(response),
         404 => Err(FetchError::Absent),
@@ -453,11 +454,10 @@ mod tests {
 
     #[actix_web::test]
     async fn a_holder_that_refuses_is_busy_and_one_that_is_silent_unreachable() {
-        let (server, client) = (super::super::tests::server(), client(&super::super::tests::own(), Routes::default(), MOST));
+        let (server, clients) = (super::super::tests::server(), Clients::new(&super::super::tests::own(), Routes::default(), MOST));
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope { version: 1, cluster: "test".into(), sender, incarnation: 1, body: () };
-        let route =
-            |address| Route { routes: Routes::default(), client: client.clone(), head: head.clone(), holder: Target::new(None, address) };
+        let route = |address| Route { clients: clients.clone(), head: head.clone(), holder: Target::new(None, address) };
         let ask = async |address: String| post(&route(address), "/gossip/payload", ()).await.err();
         for (status, fault) in [(404, FetchError::Absent), (429, FetchError::Busy), (503, FetchError::Busy), (409, FetchError::Busy)] {
             assert_eq!(ask(format!("{server}/{status}")).await, Some(fault), "{status}");

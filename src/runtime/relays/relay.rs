@@ -18,11 +18,11 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CONNECTED, RelayRequest, STANDBY_LIFETIME, with_keepalive};
+use super::{CONNECTED, RelayRequest, SPLICE_KEEPALIVE, STANDBY_KEEPALIVE, STANDBY_LIFETIME, towards_target, with_keepalive};
 use crate::driver::Handle;
 use crate::peers::CONNECT_TIMEOUT;
 
-/// The most connections of callers and standby connections together. A guess: enough for fifty hidden nodes that all
+/// The most connections of callers and standby connections together. A guess: enough for thirty hidden nodes that all
 /// call each other.
 const MAX_CONNECTIONS: usize = 4096;
 /// The most bytes that a connection buffers in each direction. An idle connection has no buffer.
@@ -71,7 +71,7 @@ impl Standbys {
             match newest {
                 // A node sends nothing on a standby connection, so there is something to read only if it is closed.
                 Some(Standby { tcp, .. }) if tcp.peek(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) => {
-                    return TcpStream::from_std(tcp);
+                    return towards_target(TcpStream::from_std(tcp)?);
                 }
                 Some(_) => {}
                 None => arrived.await,
@@ -117,12 +117,12 @@ impl Relay {
         let (account, _permit) = self.admit(key).await?;
         let standbys = &self.driver.routes().standbys;
         match timeout(CONNECT_TIMEOUT, RelayRequest::read(&mut stream)).await?? {
-            RelayRequest::Standby => standbys.keep(key, with_keepalive(stream.into_tcp())?.into_std()?).await,
+            RelayRequest::Standby => standbys.keep(key, with_keepalive(stream.into_tcp(), STANDBY_KEEPALIVE)?.into_std()?).await,
             RelayRequest::Connect(target) => {
                 let target = timeout(CONNECT_TIMEOUT, standbys.take(target)).await??;
                 stream.write_u8(CONNECTED).await?;
                 stream.flush().await?;
-                self.splice(account, with_keepalive(stream.into_tcp())?, target).await?;
+                self.splice(account, with_keepalive(stream.into_tcp(), SPLICE_KEEPALIVE)?, target).await?;
             }
         }
         Ok(())

@@ -4,11 +4,13 @@
 //! 1. A caller races all paths to a member, but gives one of them a head start (as in RFC 8305, "Happy Eyeballs").
 //! 2. That is the direct path, unless a relay has won in the last [`RELAY_PREFERENCE`]. So two hidden nodes in one
 //!    office talk directly.
-//! 3. If only guests relay for a member, the direct path always goes first. Any guest can make itself a relay, and
+//! 3. A route is renewed when one of its relays becomes unusable, or a call gets no answer.
+//! 4. If only guests relay for a member, the direct path always goes first. Any guest can make itself a relay, and
 //!    must not gain a hold on the traffic between nodes that do not need it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use gossip_cdn_protocol::NodeId;
@@ -49,10 +51,24 @@ pub(crate) struct Plan {
 #[derive(Debug)]
 struct Route {
     relays: Vec<Path>,
-    /// Differs between sets of relays.
-    tag: u64,
+    /// The connections of an earlier generation are not used any more.
+    generation: Generation,
     has_trusted_relay: bool,
     winner: Option<Winner>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Generation {
+    /// Unique in this process.
+    number: u64,
+    since: Instant,
+}
+
+impl Generation {
+    fn next() -> Self {
+        static NUMBERS: AtomicU64 = AtomicU64::new(0);
+        Self { number: NUMBERS.fetch_add(1, Ordering::Relaxed), since: Instant::now() }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -88,17 +104,25 @@ impl Routes {
         let mut table = self.table.write();
         let mut before = std::mem::take(&mut *table);
         for (key, relays, has_trusted_relay) in routes {
-            let tag = relays.iter().filter_map(|relay| relay.id).fold(0, |tag, id| tag ^ id.0.as_u64_pair().0);
             let relays =
                 Vec::from_iter(relays.into_iter().map(|relay| if relay.id == Some(me) { Path::Standby } else { Path::Relay(relay) }));
-            let winner = before.remove(&key).and_then(|route| route.winner).filter(|winner| relays.contains(&winner.path));
-            table.insert(key, Route { relays, tag, has_trusted_relay, winner });
+            let kept = before.remove(&key).filter(|route| route.relays.iter().all(|relay| relays.contains(relay)));
+            let (generation, winner) = kept.map_or_else(|| (Generation::next(), None), |route| (route.generation, route.winner));
+            table.insert(key, Route { relays, generation, has_trusted_relay, winner });
         }
     }
 
-    /// A number that changes with the usable relays of the node that has this key; `None` if it has no relays.
-    pub(crate) fn tag(&self, key: NodeId) -> Option<u64> {
-        self.table.read().get(&key).map(|route| route.tag)
+    /// The generation of the route to the node that has this key; `None` if it has no relays.
+    pub(crate) fn generation(&self, key: NodeId) -> Option<u64> {
+        self.table.read().get(&key).map(|route| route.generation.number)
+    }
+
+    /// A call to that node, which has begun at that time, has got no answer.
+    pub(crate) fn on_unanswered(&self, target: &Target, begun: Instant) {
+        let mut table = self.table.write();
+        if let Some(route) = target.key.and_then(|key| table.get_mut(&key)).filter(|route| route.generation.since <= begun) {
+            (route.generation, route.winner) = (Generation::next(), None);
+        }
     }
 
     /// The paths to the node that has this key; `None` if it has no relays.
@@ -146,11 +170,25 @@ mod tests {
         }
 
         routes.on_connected(hidden, through, HEAD_START);
-        let tag = routes.tag(hidden);
+        let generation = routes.generation(hidden);
         routes.replace(me, [(hidden, vec![relay(me)], false)].into_iter());
         assert_eq!(first(), Some(Path::Direct));
         routes.on_connected(hidden, Path::Standby, HEAD_START);
         assert_eq!(first(), Some(Path::Direct), "a guest's relay never goes first");
-        assert_ne!(routes.tag(hidden), tag, "pooled connections through the other relay are not used any more");
+        assert_ne!(routes.generation(hidden), generation, "pooled connections through the other relay are not used any more");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_fail_together_renew_a_route_once() {
+        let [me, hidden] = [1, 2].map(|key| Target::new(Some(NodeId::from_public_key(&[key; 32])), "http://a".into()));
+        let (routes, key, begun) = (Routes::default(), hidden.key.unwrap(), Instant::now());
+        routes.replace(me.id.unwrap(), [(key, vec![me], true)].into_iter());
+        let first = routes.generation(key);
+        tokio::time::advance(HEAD_START).await;
+        let [second, third] = [(); 2].map(|()| {
+            routes.on_unanswered(&hidden, begun);
+            routes.generation(key)
+        });
+        assert!(first != second && second == third);
     }
 }

@@ -15,7 +15,7 @@ use gossip_cdn_server::tls::OwnKey;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{RelayRequest, Routes, STANDBY_LIFETIME};
+use super::{RelayRequest, Routes, SPLICE_KEEPALIVE, STANDBY_LIFETIME, with_keepalive};
 use crate::peers::{CONNECT_TIMEOUT, Dialer};
 
 /// The fewest standby connections to one relay.
@@ -68,7 +68,7 @@ async fn wait_for_caller(dialer: &Dialer, relay: &Target, pause: Duration) -> io
     let tcp = timeout(CONNECT_TIMEOUT, dialer.ask_relay(relay, RelayRequest::Standby)).await??;
     let opened = Instant::now();
     match timeout(STANDBY_LIFETIME + CONNECT_TIMEOUT, tcp.peek(&mut [0])).await {
-        Ok(Ok(1..)) => tcp.into_std().map(Some),
+        Ok(Ok(1..)) => with_keepalive(tcp, SPLICE_KEEPALIVE)?.into_std().map(Some),
         _ if opened.elapsed() >= STANDBY_LIFETIME / 2 => Ok(None),
         _ => Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the relay has closed the connection")),
     }

@@ -37,8 +37,8 @@ fn assert_works(world: &mut World, hosts: impl IntoIterator<Item = usize>) {
         let mut wish = Wish::put(None, world.now() + host as u64, 5000);
         (wish.write.copies, wish.write.timeout) = (3, seconds(2));
         let (write, say) =
-            (world.write(host, wish).expect("the host runs"), world.say(host, Channel::Ordered, Some(seconds(2))).expect("the host runs"));
-        world.run_for(seconds(3));
+            (world.write(host, wish).expect("the host runs"), world.say(host, Channel::Ordered, Some(seconds(4))).expect("the host runs"));
+        world.run_for(seconds(5));
         let (written, said) = (world.reply(write), world.reply(say));
         assert!(matches!(&written, Some(Reply::Write(Ok(written))) if written.copies >= 3), "n{host}: {written:?}");
         assert!(matches!(&said, Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending), "n{host}: {said:?}");
@@ -123,6 +123,25 @@ fn a_hidden_node_of_an_open_network_is_unreachable_and_has_no_vote() {
     world.run_for(seconds(50));
     assert_eq!([2, 3].map(|host| reachability(&world, host)), [Reachability::Direct, Reachability::Unreachable]);
     assert_eq!(world.voting_hosts(0), [0, 1, 2]);
+}
+
+#[test]
+fn a_member_that_is_hidden_only_from_one_other_can_still_be_a_relay() {
+    let mut world = network(2, [], World::close);
+    world.hide(0, [2]);
+    world.run_for(seconds(30));
+    let home = world.add();
+    world.hide(home, []);
+    world.start(home);
+    world.run_for(seconds(30));
+    assert_eq!([relays(&world, 0), relays(&world, home)], [vec![1], vec![0, 1]]);
+}
+
+#[test]
+fn neighbours_behind_one_router_do_not_outvote_the_server_of_an_open_network() {
+    let mut world = network(3, [], |world| [(1, 2), (2, 1)].into_iter().for_each(|(desk, other)| world.hide(desk, [other])));
+    world.run_for(seconds(30));
+    assert_eq!(world.voting_hosts(0), [0]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ pub(super) enum Fitness {
     Fit,
     /// No member has called it yet. It keeps its vote, but does not ask for one.
     Unproven,
-    /// No member can call it, so it gives up its vote.
+    /// Some members can call it in no way, so it gives up its vote.
     Unreachable,
     /// It has begun to give up its vote, because it is about to stop.
     Stopping,

@@ -12,7 +12,7 @@ use gossip_cdn_protocol::{BlobId, Command, ContentHash, Input, Node, StoreError}
 use rand::{Rng, RngExt};
 
 use super::locks::Contenders;
-use super::{Event, SECOND, World};
+use super::{Event, SECOND, World, micros};
 use crate::client::{Wish, key};
 use crate::faults::FaultKind;
 use crate::network::Cut;
@@ -21,6 +21,8 @@ use crate::network::Cut;
 const YEAR: i64 = 365 * 86_400_000;
 /// A healed network must be at rest after this many microseconds. That is several of the core's longest pauses.
 pub(super) const HEALING: u64 = 120 * SECOND;
+/// Microseconds in which a healed network has a coordinator again, and a slow disk has finished its queue.
+const RECOVERY: u64 = 10 * SECOND;
 /// The most hosts that join later.
 const NEWCOMERS: usize = 2;
 /// The fewest kinds of fault that must have acted in a seed.
@@ -444,8 +446,12 @@ impl World {
 
     pub(super) fn come_to_rest(&mut self, most_hosts: usize) {
         self.checker.require(self.hosts.len() <= most_hosts.max(11), || "too many hosts".into());
-        let end = self.now + HEALING;
+        let (mut end, last_pin) = (self.now + HEALING, self.now + RECOVERY + 2 * micros(self.retention.period));
         while self.now < end && self.checker.failure().is_none() && self.any_gap().is_some() {
+            // A pin lasts for up to two periods of a working log, and its bytes are deleted only then.
+            if self.now < last_pin && self.hosts.iter().any(|host| host.disk.platter().pinned().next().is_some()) {
+                end = end.max(self.now + RECOVERY);
+            }
             self.run_for(Duration::from_millis(500));
             if !self.settings.strong {
                 self.join_histories();
