@@ -24,6 +24,7 @@ mod transfers;
 
 use std::fmt::Debug;
 use std::future::Future;
+use std::rc::Rc;
 use std::time::Duration;
 
 use actix_rt::net::ActixStream;
@@ -75,10 +76,10 @@ const MOST_FOR_CLIENTS: usize = 1024;
 /// Calls other nodes.
 #[derive(Clone)]
 pub struct Peers {
-    nodes: Clients,
-    pins: Clients,
-    barriers: Clients,
-    callbacks: Clients,
+    nodes: Rc<Clients>,
+    pins: Rc<Clients>,
+    barriers: Rc<Clients>,
+    callbacks: Rc<Clients>,
     bootstraps: Client,
 }
 

@@ -99,6 +99,7 @@ impl Played {
                 let alive = probe.id == to || self.vouched || !self.silent.contains(&probe.id);
                 Answer::Probe(Probed { alive })
             }
+            Request::Callback(_) => Answer::Probe(Probed { alive: true }),
             Request::Members(_) => Answer::Members(MemberList { members: vec![], fingerprint: self.afterwards }),
             Request::Cells(_)
             | Request::Partitions(_)

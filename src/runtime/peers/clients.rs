@@ -19,7 +19,6 @@ use super::connector::{Dialer, url};
 use crate::relays::Routes;
 
 /// HTTP clients for other nodes. They are not `Send`, so each thread that calls has its own.
-#[derive(Clone)]
 pub(super) struct Clients {
     dialer: Dialer,
     pub(super) routes: Routes,
@@ -28,13 +27,13 @@ pub(super) struct Clients {
     /// For all nodes without relays.
     direct: Client,
     /// By the key of the hidden node, with the generation of its route.
-    hidden: Rc<RefCell<BTreeMap<NodeId, (u64, Client)>>>,
+    hidden: RefCell<BTreeMap<NodeId, (u64, Client)>>,
 }
 
 impl Clients {
-    pub(super) fn new(own: &OwnKey, routes: Routes, most: usize) -> Self {
+    pub(super) fn new(own: &OwnKey, routes: Routes, most: usize) -> Rc<Self> {
         let dialer = Dialer::new(own, routes.clone());
-        Self { direct: client(&dialer, most), dialer, routes, most, hidden: Rc::default() }
+        Rc::new(Self { direct: client(&dialer, most), dialer, routes, most, hidden: RefCell::default() })
     }
 
     /// The client for that node.

@@ -1,5 +1,6 @@
 //! The new node's side of [`crate::enrolment`]: asks a member for an invitation, and retries until the member is up.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use awc::http::Method;
@@ -73,7 +74,7 @@ pub async fn ask_for_invitation(address: &str, password: &Password, cluster: &st
 }
 
 struct Joiner<'a> {
-    clients: Clients,
+    clients: Rc<Clients>,
     head: Envelope<()>,
     password: &'a Password,
 }

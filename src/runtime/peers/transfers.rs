@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,7 +155,7 @@ impl TransferWorker {
                         drop(done.send(refused(&fetch)));
                     }
                     Some((fetch, rate, done)) => {
-                        let route = Route { clients: clients.clone(), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
+                        let route = Route { clients: Rc::clone(&clients), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
                         running.push(Box::pin(carry(route, self.store.clone(), bucket.throttle(rate), fetch, done)));
                     }
                     None => return,
@@ -172,7 +173,7 @@ fn refused(fetch: &Fetch) -> Results {
 
 /// The way to one holder, and the envelope of the requests to it.
 struct Route {
-    clients: Clients,
+    clients: Rc<Clients>,
     head: Envelope<()>,
     holder: Target,
 }
@@ -457,7 +458,7 @@ mod tests {
         let (server, clients) = (super::super::tests::server(), Clients::new(&super::super::tests::own(), Routes::default(), MOST));
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope { version: 1, cluster: "test".into(), sender, incarnation: 1, body: () };
-        let route = |address| Route { clients: clients.clone(), head: head.clone(), holder: Target::new(None, address) };
+        let route = |address| Route { clients: Rc::clone(&clients), head: head.clone(), holder: Target::new(None, address) };
         let ask = async |address: String| post(&route(address), "/gossip/payload", ()).await.err();
         for (status, fault) in [(404, FetchError::Absent), (429, FetchError::Busy), (503, FetchError::Busy), (409, FetchError::Busy)] {
             assert_eq!(ask(format!("{server}/{status}")).await, Some(fault), "{status}");
