@@ -229,10 +229,11 @@ impl Callbacks {
         witnesses.chain(complainant).filter(|id| members.is_live(*id)).collect()
     }
 
-    /// Whether this node has no relays, although a live member has long been unable to call it. That happens only in an
-    /// open network. Its neighbours behind the same router may still call it.
+    /// Whether this node has no relays, although half of the live members or more have long been unable to call it. That
+    /// happens only in an open network. Its neighbours behind the same router may still call it.
     pub(crate) fn is_lastingly_blocked(&self, members: &Membership) -> bool {
-        self.relays.is_empty() && self.witnesses.iter().any(|(id, witness)| witness.misses >= LASTING && members.is_live(*id))
+        let blocked = self.witnesses.iter().filter(|(id, witness)| witness.misses >= LASTING && members.is_live(**id)).count();
+        self.relays.is_empty() && blocked > 0 && 2 * blocked >= members.live_count()
     }
 
     pub(crate) fn reachability(&self, members: &Membership) -> Reachability {

@@ -124,7 +124,8 @@ impl Replica {
         let next = if retires { Some(epoch.without(self.me)) } else { self.reconfiguration.wanted(&epoch, now) };
         // A voter that resigns while another one is down would leave the rest without a majority.
         let Some(next) = next.filter(|next| self.sees_majority_of(next, world.network)) else { return self.ordered.wish(None) };
-        if !retires && self.ordered.coordinator().is_some_and(|node| node != self.me && stays(node)) {
+        // The last ballot may be that of a node which has resigned with it.
+        if !retires && self.ordered.coordinator().is_some_and(|node| node != self.me && epoch.voters.contains(&node) && stays(node)) {
             return;
         }
         // It takes seconds to notice that a voter is down, so those that will remain must have answered.
