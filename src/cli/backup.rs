@@ -97,7 +97,8 @@ fn report_gaps(screen: &Screen, &Manifest { skipped, unreadable, is_current, .. 
     let incomplete = (unreadable > 0).then(|| {
         format!(
             "the backup lacks the contents of {unreadable} files, which no live node could provide intact. If they were overwritten \
-             meanwhile, run the command again; otherwise see `gossip-cdn ls --lost` and `gossip-cdn scrub`"
+             meanwhile, run the command again; otherwise see `gossip-cdn ls --lost` and `gossip-cdn scrub`. Until a run is \
+             complete, nothing is removed from the folder, and `gossip-cdn restore --previous` gives the backup from before"
         )
     });
     let mut tally = Tally::default();

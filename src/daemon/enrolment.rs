@@ -41,8 +41,9 @@ pub(super) async fn open(config: &NodeConfig, dir: &Path) -> Result<(Store, Writ
         && !is_new
         && (!opened.0.identity().is_admitted() || known_members(&opened.0)?.is_empty())
     {
+        let owner = opened.0.identity().node_credentials.and_then(|credentials| credentials.owner_key());
         drop(opened);
-        let entry = Some(Enrolment::Invited(ask(config, address).await?));
+        let entry = Some(Enrolment::Invited(ask(config, address, owner).await?));
         opened = open_store(config, dir, Options { entry, new_key: false, refuses_open_folder: false, ..options }).await?;
     }
     check_credentials(config, &opened.0.identity()).await?;
@@ -75,7 +76,7 @@ async fn open_store(config: &NodeConfig, dir: &Path, options: Options) -> Result
 async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
     let invitation = match (&config.join, &config.key) {
         (Some(Ok(Join::Invitation(invitation))), _) => Some(invitation.clone()),
-        (Some(Ok(Join::Member(address))), _) if is_new => Some(ask(config, address).await?),
+        (Some(Ok(Join::Member(address))), _) if is_new => Some(ask(config, address, None).await?),
         (Some(Err(error)), _) if is_new => return Err(StartError::Config(error.to_string())),
         (Some(_), _) => None,
         (None, Some(key)) if is_new && !config.closed && !config.named_bootstraps().is_empty() => {
@@ -95,9 +96,9 @@ async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, S
     Ok(invitation.map(Enrolment::Invited))
 }
 
-async fn ask(config: &NodeConfig, address: &str) -> Result<Invitation, StartError> {
+async fn ask(config: &NodeConfig, address: &str, owner: Option<OwnerKey>) -> Result<Invitation, StartError> {
     let (key, password) = config.key.as_ref().zip(config.password()).expect("--join accepts a URL only with a root key");
-    Box::pin(ask_for_invitation(address, &password, &config.cluster)).await.map_err(|error| match error {
+    Box::pin(ask_for_invitation(address, &password, &config.cluster, owner)).await.map_err(|error| match error {
         EnrolmentError::System(error) => StartError::System(error),
         EnrolmentError::WrongKey(_) => StartError::Config(format!("--join: {error} (this node reads them from {})", key.source)),
         EnrolmentError::Refused(..) | EnrolmentError::Incompatible(..) => StartError::Config(format!("--join: {error}")),

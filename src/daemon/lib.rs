@@ -294,7 +294,7 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
         placement: config.placement.clone(),
         // Only the node that has created a closed network has no entrances.
         found: config.found
-            || restored.as_ref().is_some_and(|marker| marker.founds)
+            || config.join.is_none() && restored.as_ref().is_some_and(|marker| marker.founds)
             || config.key.is_some() && credentials.is_some_and(|credentials| credentials.entrances.is_empty()),
         standalone: config.bootstrap_unsaid || config.bootstrap.is_empty(),
         voters: config.voters,

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use gossip_cdn_protocol::history::disk::HistoryStore as _;
 use gossip_cdn_protocol::{MemberState, NodeId, StoreError};
-use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, piece_path};
+use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PREVIOUS, piece_path};
 use gossip_cdn_server::admin_key::AdminKey;
 use gossip_cdn_server::clock;
 use gossip_cdn_service::auth::LinkAliases;
@@ -37,6 +37,9 @@ pub struct RestoreArgs {
     /// Restore only the contents that the node itself stored, and not those that the backup has from other nodes
     #[arg(long, conflicts_with = "in_place")]
     local: bool,
+    /// Restore the last backup from before the runs that lacked the contents of some files
+    #[arg(long, conflicts_with = "in_place")]
+    previous: bool,
     /// Use no backup, because the data folder already holds a copy of a node's folder, such as a disk snapshot
     #[arg(long, conflicts_with = "backup")]
     in_place: bool,
@@ -72,14 +75,18 @@ pub struct Restored {
 }
 
 /// Prepares the data folder. Blocks.
-pub fn restore(RestoreArgs { backup, data, local, .. }: RestoreArgs) -> Result<Restored, RestoreError> {
+pub fn restore(RestoreArgs { backup, data, local, previous, .. }: RestoreArgs) -> Result<Restored, RestoreError> {
     if is_backup(&data) {
         return Err(RestoreError::Usage(format!("{} is a backup; choose a new folder with --data", data.display())));
     }
     let (restoration, old_id, mut notes, damaged) = match backup {
         Some(backup) => {
-            let (restoration, Manifest { node, name, time, .. }, imported) = import(&backup, &data, local)?;
-            (restoration, node, vec![format!("read the backup of {name} (node {node}) from {time}")], imported.damaged)
+            let (restoration, Manifest { node, name, time, unreadable, .. }, imported) = import(&backup, &data, local, previous)?;
+            let mut notes = vec![format!("read the backup of {name} (node {node}) from {time}")];
+            if unreadable > 0 && !previous && backup.join(PREVIOUS).exists() {
+                notes.push("that backup is incomplete; --previous restores an earlier one".to_owned());
+            }
+            (restoration, node, notes, imported.damaged + unreadable)
         }
         None if Store::is_new(&data) => return Err(RestoreError::Usage(format!("{} is not a data folder", data.display()))),
         None if Marker::read(&data)?.is_some_and(|marker| marker.predecessors.is_empty()) => {
@@ -113,10 +120,10 @@ pub(crate) fn is_backup(dir: &Path) -> bool {
     dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
 }
 
-fn import(backup: &Path, data: &Path, is_local: bool) -> Result<(Restoration, Manifest, Imported), RestoreError> {
+fn import(backup: &Path, data: &Path, is_local: bool, is_previous: bool) -> Result<(Restoration, Manifest, Imported), RestoreError> {
     let unreadable = |error| RestoreError::Backup(backup.to_owned(), error);
     let _lock = lock(backup)?;
-    let manifest = read_manifest(backup)?;
+    let manifest = read_manifest(backup, is_previous)?;
     let dump = open_dump(backup, &manifest).map_err(unreadable)?;
     Marker::begin(data)?;
     let source = |hash| match File::open(piece_path(backup, hash)) {
@@ -138,11 +145,13 @@ fn lock(backup: &Path) -> Result<Option<File>, RestoreError> {
     Ok(file)
 }
 
-fn read_manifest(backup: &Path) -> Result<Manifest, RestoreError> {
-    let found = Manifest::parse(fs::read(backup.join(MANIFEST))).map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
+fn read_manifest(backup: &Path, is_previous: bool) -> Result<Manifest, RestoreError> {
+    let found = Manifest::parse(fs::read(backup.join(if is_previous { PREVIOUS } else { MANIFEST })))
+        .map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
     let why = match found {
         Some(manifest) if manifest.format == Snapshot::FORMAT => return Ok(manifest),
         Some(Manifest { release, .. }) => format!("was written by release {release}, whose format differs; restore it with that release"),
+        None if is_previous && is_backup(backup) => "has no earlier backup than its last; omit --previous".to_owned(),
         None if is_backup(backup) => "has no complete backup, because its first run was interrupted".to_owned(),
         None if Store::is_new(backup) => "is not a backup".to_owned(),
         None => "is a data folder; copy it to where the node will run, and use `gossip-cdn restore --in-place --data DIR`".to_owned(),
@@ -193,5 +202,8 @@ fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
     };
     let recover = "it serves clients once it has caught up with a majority of the voters. If half of them or more are lost, start all \
                    restored nodes, and then run `gossip-cdn recover --yes` at one";
-    Ok(if is_alone(store)? { vec![start] } else { vec![start, recover] })
+    let alone = "it was alone at its backup, so it will serve at once. If other nodes have joined since and still exist, start it with \
+                 --join instead, and with a recent owner.key or a member's URL. Otherwise it accepts keys that were revoked since, and \
+                 its writes replace theirs";
+    Ok(if is_alone(store)? { vec![start, alone] } else { vec![start, recover] })
 }

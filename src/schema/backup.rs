@@ -5,7 +5,8 @@
 //!
 //! ```text
 //! DIR/backup.lock       marks the folder as a backup; locked while the backup is written or restored
-//! DIR/backup.json       the manifest of the last complete run
+//! DIR/backup.json       the manifest of the last run that came to its end
+//! DIR/previous.json     while runs lack contents: the manifest from before the first of them
 //! DIR/pieces/ab/<hash>  the pieces, by the first byte of their hash; they never change
 //! DIR/tmp/              pieces that are not durable yet
 //! ```
@@ -21,6 +22,8 @@ use serde::{Deserialize, Serialize};
 pub const LOCK: &str = "backup.lock";
 /// The name of the manifest's file.
 pub const MANIFEST: &str = "backup.json";
+/// The name of the manifest that is kept while later runs lack contents.
+pub const PREVIOUS: &str = "previous.json";
 /// The name of the folder of pieces.
 pub const PIECES: &str = "pieces";
 /// Most bytes in a [`Frame::Data`].

@@ -3,8 +3,10 @@
 //! 1. A piece gets its name only after it was verified and synced.
 //! 2. The manifest is replaced atomically, after all its pieces are durable. Only then are the pieces of the previous
 //!    backup removed. So the folder holds a complete backup at every moment after the first run.
-//! 3. Only the owner can read the folder, because a backup has secret keys.
-//! 4. A folder that holds anything else is never touched.
+//! 3. A run that lacks contents removes no payload, and keeps the backup before it. That may have the last version of a
+//!    file that was lost since.
+//! 4. Only the owner can read the folder, because a backup has secret keys.
+//! 5. A folder that holds anything else is never touched.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
@@ -13,7 +15,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_protocol::ContentHash;
-use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PIECES, piece_path};
+use gossip_cdn_schema::backup::{LOCK, MANIFEST, Manifest, PIECES, PREVIOUS, piece_path};
 
 use crate::error::CommandError;
 use crate::screen::{Screen, printable};
@@ -44,9 +46,12 @@ pub(super) struct BackupFolder {
 }
 
 impl BackupFolder {
-    /// Opens and locks the folder, and creates it if necessary.
+    /// Opens and locks the folder. Creates it if necessary, but not its parent, which may be a disk that is not mounted.
     pub(super) fn open(dir: &Path) -> Result<Self, CommandError> {
         let failed = |error| CommandError::of_file("use", dir, &error);
+        if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty() && !parent.is_dir()) {
+            return Err(CommandError::Usage(format!("the folder {} does not exist; mount its disk, or create it", parent.display())));
+        }
         make_dir(dir).map_err(failed)?;
         if !dir.join(LOCK).exists() {
             // A new file system has this folder.
@@ -147,7 +152,7 @@ impl BackupFolder {
         Ok(())
     }
 
-    /// Makes the stored pieces the folder's backup, and removes all others.
+    /// Makes the stored pieces the folder's backup. Unless it lacks contents, removes all others.
     pub(super) fn commit(&self, manifest: &Manifest) -> Result<(), CommandError> {
         if !self.needed.contains(&manifest.database) {
             return Err(CommandError::Failed("the node's database was damaged on its way; run the command again".to_owned()));
@@ -157,12 +162,33 @@ impl BackupFolder {
             names(&shelves)?.iter().try_for_each(|shelf| sync(&shelves.join(shelf)))?;
             create(&draft)?.write_all(&serde_json::to_vec_pretty(manifest)?)?;
             [&draft, &shelves, &self.dir].into_iter().try_for_each(|path| sync(path))?;
+            let obsolete = if manifest.unreadable > 0 { self.keep_previous()? } else { self.drop_previous()? };
             fs::rename(&draft, self.dir.join(MANIFEST))?;
             sync(&self.dir)?;
-            pieces(&self.dir)?.difference(&self.needed).try_for_each(|hash| fs::remove_file(piece_path(&self.dir, *hash)))?;
+            obsolete.difference(&self.needed).try_for_each(|hash| fs::remove_file(piece_path(&self.dir, *hash)))?;
             empty_tmp(&self.dir)
         };
         commit().map_err(|error| self.unwritable(&error))
+    }
+
+    /// Keeps the present manifest, unless an earlier one is kept. Returns the dump that no manifest will name any more.
+    fn keep_previous(&self) -> io::Result<BTreeSet<ContentHash>> {
+        let (Some(present), path, draft) = (&self.previous, self.dir.join(PREVIOUS), self.temporary(1)) else { return Ok(BTreeSet::new()) };
+        if let Some(kept) = Manifest::parse(fs::read(&path))? {
+            return Ok(Some(present.database).filter(|dump| *dump != kept.database && self.held.contains(dump)).into_iter().collect());
+        }
+        create(&draft)?.write_all(&serde_json::to_vec_pretty(present)?)?;
+        sync(&draft)?;
+        fs::rename(&draft, path)?;
+        sync(&self.dir).map(|()| BTreeSet::new())
+    }
+
+    /// Removes the kept manifest, if there is one. Returns all pieces.
+    fn drop_previous(&self) -> io::Result<BTreeSet<ContentHash>> {
+        match fs::remove_file(self.dir.join(PREVIOUS)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => pieces(&self.dir),
+        }
     }
 
     fn temporary(&self, position: usize) -> PathBuf {

@@ -7,7 +7,7 @@ use awc::http::Method;
 use bytes::Bytes;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::io::CallError;
-use gossip_cdn_protocol::model::admission::Invitation;
+use gossip_cdn_protocol::model::admission::{Entrance, Invitation, OwnerKey};
 use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::wire::{Envelope, Incompatible, MAX_BODY, SMALL_CALL, VERSION};
 use gossip_cdn_server::clock;
@@ -49,14 +49,20 @@ enum AttemptError {
 }
 
 /// Gets an invitation from the member at `address`, or from a member to which it refers. Waits as long as it takes.
-pub async fn ask_for_invitation(address: &str, password: &Password, cluster: &str) -> Result<Invitation, EnrolmentError> {
+/// A node that has its `owner` key needs only to know the member, because it may be the only one that can invite.
+pub async fn ask_for_invitation(
+    address: &str,
+    password: &Password,
+    cluster: &str,
+    owner: Option<OwnerKey>,
+) -> Result<Invitation, EnrolmentError> {
     // The data folder is not open yet, so the node connects with a temporary key.
     let seed = clock::entropy()?;
     let key = OwnKey::new(move || seed);
     let public = key.public().ok_or_else(|| std::io::Error::other("cannot create a TLS key"))?;
     let head =
         Envelope { version: VERSION, cluster: cluster.to_owned(), sender: NodeId::from_public_key(&public.0), incarnation: 0, body: () };
-    let joiner = Joiner { clients: Clients::new(&key, Routes::default(), MOST), head, password };
+    let joiner = Joiner { clients: Clients::new(&key, Routes::default(), MOST), head, password, owner };
     let (mut pause, mut logged) = (FIRST_PAUSE, String::new());
     loop {
         match joiner.attempt(address).await {
@@ -77,6 +83,7 @@ struct Joiner<'a> {
     clients: Rc<Clients>,
     head: Envelope<()>,
     password: &'a Password,
+    owner: Option<OwnerKey>,
 }
 
 impl Joiner<'_> {
@@ -85,7 +92,10 @@ impl Joiner<'_> {
         let mut result = Err(AttemptError::Transient(format!("{address} cannot invite nodes, and the node with the owner key is down")));
         let holders = match self.ask(address).await? {
             (member, Outcome::Invitation(text)) => return self.accept(address, member, &text).await,
-            (_, Outcome::Referral(holders)) => holders,
+            (member, Outcome::Referral(holders)) => match &self.owner {
+                Some(owner) => return Ok(owner.backup(vec![Entrance::new(member, address.to_owned())])),
+                None => holders,
+            },
         };
         for holder in holders {
             match self.ask(&holder).await {

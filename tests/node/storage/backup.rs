@@ -151,3 +151,28 @@ fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
     assert_eq!(restored.as_admin("POST", "/-/recover?confirm=true").status, 200);
     eventually("the node goes on alone", || !is_unconfirmed());
 }
+
+#[test]
+fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
+    let (mut node, folder) = (Node::alone(), TempDir::new().unwrap());
+    let [dir, latest, earlier] = ["backup", "latest", "earlier"].map(|name| folder.path().join(name));
+    let [old, new] = [1, 2].map(|seed| noise(200_000, seed));
+    let path = node.upload("file.bin", &old);
+    assert!(back_up(&node, &dir.join("on an unmounted disk"), &[]).expect(2).said.contains("does not exist"));
+    back_up(&node, &dir, &[]).expect(0);
+    assert!(node.put(&path, &new).status < 300);
+    node.server.terminate();
+    std::fs::remove_dir_all(node.data.join("payloads")).unwrap();
+    node.restart();
+    for _ in 0..2 {
+        assert!(back_up(&node, &dir, &[]).expect(1).said.contains("--previous"));
+        node.upload("other.txt", b"the next dump differs");
+    }
+
+    assert!(restore(&dir, &latest).expect(1).said.contains("--previous"));
+    run("", &["restore", dir.to_str().unwrap(), "--previous", "--data", earlier.to_str().unwrap()]).expect(0);
+    assert!(Node::start_in(&earlier, &["--no-bootstrap"]).get(&path).body == old);
+    assert_eq!(node.delete(&path).status, 204);
+    back_up(&node, &dir, &[]).expect(0);
+    assert!(!piece(&dir, &old).exists() && !dir.join("previous.json").exists());
+}

@@ -195,3 +195,29 @@ fn a_node_that_was_alone_at_its_backup_joins_its_grown_network_even_after_a_writ
     }
     assert_eq!(founder.status()["id"], founder.id(), "the old node is not disturbed");
 }
+
+#[test]
+fn a_founder_that_was_alone_at_its_backup_rejoins_by_url_and_accepts_no_revoked_key_meanwhile() {
+    let (mut founder, folder) = (Node::locked(), TempDir::new().unwrap());
+    let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
+    let key = founder.issue(&["read", "write"]);
+    assert_eq!(founder.write("/app/before", b"before").status, 201);
+    back_up(&founder, &backup, &[]).expect(0);
+    let members = [(); 2].map(|()| Node::with_root_key(ROOT, &["--join", &founder.url("")]));
+    await_voters(&[&founder, &members[0], &members[1]], 3);
+    founder.revoke(&key);
+    eventually("all know the revocation", || members.iter().all(|member| member.ask(&key, "GET", "/app/before").status == 401));
+    founder.server.kill();
+
+    assert!(restore(&backup, &data).expect(0).said.contains("--join"));
+    let restored = Node::start_as(
+        &data,
+        Start { variables: root_key_variables(ROOT), flags: vec!["--join".into(), members[0].url("")], ..Start::default() },
+    );
+    eventually("it has caught up", || {
+        let status = restored.ask(&key, "GET", "/app/before").status;
+        assert_ne!(status, 200, "a revoked key works");
+        status == 401
+    });
+    assert_eq!(restored.write("/app/after", b"after").status, 201);
+}

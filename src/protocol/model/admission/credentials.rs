@@ -153,6 +153,10 @@ impl NodeCredentials {
             (owner, Some(Enrolment::Invited(invitation))) if self.fit(invitation) && (owner.is_none() || is_other_key(invitation)) => {
                 invitation.node_credentials(first, key)
             }
+            // Their own invitations may have expired, so the node could not accept these members otherwise.
+            (Some(owner), Some(Enrolment::Invited(invitation))) if self.fit(invitation) => {
+                owner.node_credentials(first, invitation.entrances.clone())
+            }
             (Some(owner), _) => owner.node_credentials(first, self.entrances.clone()),
             (None, _) => self.clone(),
         };

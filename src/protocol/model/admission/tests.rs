@@ -70,6 +70,14 @@ fn every_kind_of_invitation_is_read_back_from_its_text_and_admits_the_node_that_
 }
 
 #[test]
+fn a_node_with_its_owners_key_takes_the_entrances_of_an_invitation() {
+    let key = SecretKey::from([9; 32]);
+    let alone = Enrolment::Found(founder()).node_credentials(&key);
+    let renewed = alone.renewed(&key, Some(&Enrolment::Invited(founder().backup(entrances()))));
+    assert_eq!(renewed, NodeCredentials { entrances: entrances(), ..alone });
+}
+
+#[test]
 fn nobody_else_can_change_the_relays_of_a_member() {
     let credentials = joined(9, &invitation(1));
     let [one, other] = [1, 2].map(|key| NodeId::from_public_key(&[key; 32]));
