@@ -79,9 +79,13 @@ class Owner:
         self._judge(at, "GET", outcome(answer), is_right.get(answer.status, True), f"{key}: {answer.body[:40]}, not {allowed}")
 
     def list(self, at, prefix):
-        """The prefix must have fewer keys than a page."""
-        answer = self.clients[at].s3("GET", query={"list-type": 2, "prefix": prefix})
-        sizes = dict(zip(answer.elements("Key"), map(int, answer.elements("Size"))))
+        sizes, query = {}, {"list-type": 2, "prefix": prefix}
+        while True:
+            answer = self.clients[at].s3("GET", query=query)
+            sizes |= zip(answer.elements("Key"), map(int, answer.elements("Size")))
+            if not (token := answer.elements("NextContinuationToken")):
+                break
+            query["continuation-token"] = token[0]
         keys = {key for key in self.versions if key.startswith(prefix)} | set(sizes)
         wrong = [key for key in keys if sizes.get(key) not in (version and version[1] for version in self.versions.get(key, []))]
         self._judge(at, "LIST", outcome(answer), answer.status != 200 or not wrong, f"{prefix}: {wrong[:5]}")
