@@ -307,7 +307,7 @@ def payload_folder_gone_at_the_start(operator, sick):
 @state(1)
 def payload_folder_removed_while_running(operator, sick):
     files = stock(operator.cluster, copies=1)
-    shutil.rmtree(sick.data / "payloads")
+    (sick.data / "payloads").rename(sick.data.parent / "removed")
     operator.hears(sick, 1, "gone from this node's disk", "upload the same files again")
     for key, content in files.items():
         put(sick, key, content)
