@@ -74,7 +74,7 @@ fn a_node_with_its_owners_key_takes_the_entrances_of_an_invitation() {
     let key = SecretKey::from([9; 32]);
     let alone = Enrolment::Found(founder()).node_credentials(&key);
     let renewed = alone.renewed(&key, Some(&Enrolment::Invited(founder().backup(entrances()))));
-    assert_eq!(renewed, NodeCredentials { entrances: entrances(), ..alone });
+    assert_eq!((renewed.owner_key(), renewed.admission, renewed.entrances), (alone.owner_key(), alone.admission, entrances()));
 }
 
 #[test]
