@@ -121,8 +121,8 @@ fn refusing_addresses<'a>(standing: &'a Standing, known: &'a Members) -> impl It
             Finding::fault(
                 CHECK,
                 format!("the node at {address} rejects this node: {}", why.0),
-                "run `gossip-cdn doctor` on that machine; if it was offline when this node joined, give it this node's address with \
-                 POST /members",
+                "run `gossip-cdn doctor` on that machine; if it was offline when this node joined, run \
+                 `gossip-cdn introduce URL` there, with this node's URL",
             )
         })
     })

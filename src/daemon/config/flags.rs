@@ -49,7 +49,7 @@ pub struct NodeArgs {
     /// invite`: its text, a file name, or - for standard input. Only needed at the first start
     #[arg(long, value_name = "URL|INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true)]
     pub(super) join: Option<String>,
-    /// Use no bootstrap node; the node still contacts the members that it knows, and those added with POST /members
+    /// Use no bootstrap node; the node still contacts the members that it knows, and those named with `gossip-cdn introduce`
     #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new())]
     pub(super) no_bootstrap: bool,
     /// Base URL at which other nodes reach this one [default: from --listen]
