@@ -407,6 +407,8 @@ impl Network {
             node.placement("nodes").as_array().unwrap().len() == spaces.len() && node.status()["live_members"] == spaces.len()
         };
         eventually("every node has every offer", || network.nodes.iter().all(knows_all));
+        // Until three nodes vote, the network cannot write without the first.
+        eventually("enough nodes vote", || network.nodes.iter().all(|node| node.voters().len() >= spaces.len().min(3)));
         network
     }
 
