@@ -36,7 +36,7 @@ fn the_banner_tells_when_files_have_no_copy() {
     let browser = Browser::at(&network.nodes[1].url("/#/network"));
     browser.says("#health.soft", "All 2 files have all their copies.");
     network.nodes[0].server.kill();
-    browser.says("#health.gone", "2 have no copy on a node that answers");
+    browser.says("#health.gone", "All 2 files have no copy on a node that answers.");
 }
 
 #[test]
