@@ -124,7 +124,7 @@ impl Pair {
     fn calls(out: Outbox) -> Vec<(OwnCall, Envelope<Request>)> {
         let calls =
             out.into_iter().filter_map(|output| if let Output::Call(call, _, request) = output { Some((call, request)) } else { None });
-        calls.filter(|(_, request)| !matches!(request.body.kind(), Kind::Rumors | Kind::Members)).collect()
+        calls.filter(|(_, request)| !matches!(request.body.kind(), Kind::Rumors | Kind::Members | Kind::Callback)).collect()
     }
 
     /// Lets the first node open an exchange and follow it to its end.
