@@ -2,6 +2,7 @@
 //!
 //! 1. Every check that finds a problem suggests a remedy.
 //! 2. A check that cannot get the information it needs reports unknown, which is neither a pass nor a failure.
+//! 3. Every fault gives the exit code 1, also a node that does not answer: for `doctor` that is a diagnosis.
 
 mod consensus;
 mod data;
@@ -88,6 +89,11 @@ impl Finding {
     fn fault(check: &'static str, detail: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { check, verdict: Verdict::Fault, detail: detail.into(), remedy: Some(remedy.into()) }
     }
+
+    /// A problem of other nodes. It is a fault if the operator can repair one of them, and otherwise a warning.
+    fn of_others(check: &'static str, any_is_own: bool, detail: String, remedy: &str) -> Self {
+        if any_is_own { Self::fault(check, detail, remedy) } else { Self::warning(check, detail, remedy) }
+    }
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
@@ -95,8 +101,7 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
     let mut client = connection.admin().await?;
     client.time_limit = TIMEOUT;
     let mut findings = Vec::new();
-    let reached = reachable(&client, &mut findings).await;
-    if reached {
+    if reachable(&client, &mut findings).await {
         // This is what an operator wants to know first.
         findings.splice(..0, data::check(health::ask(screen, &client).await));
         findings.push(readiness::check(&client).await);
@@ -109,9 +114,6 @@ pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
         screen.raw(&as_text(&findings))?;
     }
     let mut tally = Tally::default();
-    if !reached {
-        tally.add(CommandError::Unreachable(String::new()));
-    }
     if findings.iter().any(|finding| finding.verdict == Verdict::Fault) {
         tally.add(CommandError::Failed(String::new()));
     }
@@ -129,12 +131,11 @@ async fn inspect(client: &Client) -> Vec<Finding> {
     let mut findings = vec![version(status), storage::disk(status), storage::damage(status), storage::copies(&placement)];
     findings.extend(status.ok().and_then(storage::damaged_records));
     findings.extend(status.ok().and_then(storage::rebuilt_indexes));
-    findings.extend(status.ok().and_then(|status| storage::full_members(&placement, status)));
     findings.extend(storage::object_store(&placement["object_store"]));
     if let Ok(status) = status {
         let unreadable =
             |error: CommandError| vec![Finding::fault("members", error.to_string(), "see the other checks and the node's log")];
-        findings.extend(inspect_network(client, status).await.unwrap_or_else(unreadable));
+        findings.extend(inspect_network(client, status, &placement).await.unwrap_or_else(unreadable));
     }
     findings.extend(bootstraps(status));
     findings.extend([consensus::two_voters, exposed, plain_keys].into_iter().filter_map(|check| check(status.ok()?)));
@@ -142,7 +143,7 @@ async fn inspect(client: &Client) -> Vec<Finding> {
 }
 
 /// The checks that concern the other nodes.
-async fn inspect_network(client: &Client, status: &Value) -> Result<Vec<Finding>, CommandError> {
+async fn inspect_network(client: &Client, status: &Value, placement: &Value) -> Result<Vec<Finding>, CommandError> {
     let standing = Standing::deserialize(status).map_err(|error| CommandError::Failed(format!("cannot read the status: {error}")))?;
     let (known, map): (Members, Value) = (client.json("/members").await?, client.json("/network").await?);
     let mut findings = Vec::from_iter(versions::check(status, &map));
@@ -152,6 +153,7 @@ async fn inspect_network(client: &Client, status: &Value) -> Result<Vec<Finding>
         return Ok(findings);
     }
     findings.extend(members::check(&standing, &known));
+    findings.extend(storage::full_members(placement, &known));
     findings.extend(reachability::check(status, &known));
     findings.extend(readiness::of_members(&known, &map));
     if !versions::has_incompatible_voter(status) {

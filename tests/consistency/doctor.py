@@ -1,6 +1,6 @@
 """Breaks real nodes in each way that an operator meets, asks `doctor`, and follows its advice.
 
-In each state, `doctor` must name the cause and the remedy and exit with the expected code, both at the sick node and at
+In each state, `doctor` must name the cause and the remedy and exit with 1, both at the sick node and at
 a healthy one. After the remedy it must exit with 0 at every node, and no longer mention that cause. Needs `strace`,
 which makes a disk hang or fail.
 """
@@ -45,7 +45,7 @@ class Operator:
             expect(now() < deadline, f"doctor at node {node.number} should exit with {code}, and exits with {ended.returncode}:{report}")
             time.sleep(1)
 
-    def hears(self, node, code, cause, advice):
+    def hears(self, node, cause, advice, code=1):
         """Waits until one finding has both texts, and `doctor` exits with that code."""
 
         def matching(findings):
@@ -123,8 +123,8 @@ def disk_filled_by_small_files(operator, healthy, _, sick):
     client, count = sick.client(), 0
     while client.s3("PUT", f"key{count}", random.randbytes(60_000)).status != 507:
         count += 1
-    operator.hears(sick, 1, "uploads are refused", "delete")
-    operator.hears(healthy, 0, f"no room for copies: http://{sick.authority}", "delete")
+    operator.hears(sick, "uploads are refused", "delete")
+    operator.hears(healthy, f"no room for copies: http://{sick.authority}", "delete")
     for number in range(count):
         wait_until("a file is deleted", lambda: client.s3("DELETE", f"key{number}").status == 204)
     put(sick, "large", random.randbytes(8 * MIB))
@@ -134,8 +134,8 @@ def disk_filled_by_small_files(operator, healthy, _, sick):
 def disk_filled_by_another_program(operator, healthy, _, sick):
     subprocess.run(["cp", "/dev/zero", sick.data / "ballast"], capture_output=True)
     put(healthy, "missed", b"while the disk was full")
-    operator.hears(sick, 1, "misses writes", "other files")
-    operator.hears(healthy, 1, "too full", f"doctor --node http://{sick.authority}")
+    operator.hears(sick, "misses writes", "other files")
+    operator.hears(healthy, "too full", f"doctor --node http://{sick.authority}")
     (sick.data / "ballast").unlink()
 
 
@@ -146,7 +146,7 @@ def space_filled_by_unfinished_uploads(operator, sick):
     uploads = []
     for size in 5 * MIB, 100_000:
         uploads.append(upload_parts(sick, "unfinished", iter(lambda: random.randbytes(size), None))[0])
-    operator.hears(sick, 1, "unfinished multipart uploads", "abort")
+    operator.hears(sick, "unfinished multipart uploads", "abort")
     for upload in uploads:
         expect(sick.client().s3("DELETE", "unfinished", query={"uploadId": upload}).status == 204, "the abort failed")
     put(sick, "large", random.randbytes(8 * MIB))
@@ -156,25 +156,25 @@ def space_filled_by_unfinished_uploads(operator, sick):
 def disk_hangs(operator, healthy, _, sick):
     with tampered_syncs(sick, "delay_enter=600s"):
         put(healthy, "missed", b"while the disk hung")
-        operator.hears(sick, 1, "has not responded", "check the disk")
-        operator.hears(healthy, 1, "disk hangs", f"doctor --node http://{sick.authority}")
+        operator.hears(sick, "has not responded", "check the disk")
+        operator.hears(healthy, "disk hangs", f"doctor --node http://{sick.authority}")
 
 
 @state(3)
 def disk_fails(operator, healthy, _, sick):
     with tampered_syncs(sick, "error=EIO"):
         put(healthy, "missed", b"while the disk failed")
-        operator.hears(sick, 1, "Input/output error", "check the disk")
+        operator.hears(sick, "Input/output error", "check the disk")
         # A node whose store has failed stops answering its peers.
-        operator.hears(healthy, 0, sick.authority, "run `gossip-cdn doctor`")
+        operator.hears(healthy, sick.authority, "run `gossip-cdn doctor`")
 
 
 @state(3)
 def only_copies_on_a_stopped_node(operator, healthy, _, sick):
     stock(operator.cluster, copies=1)
     sick.stop(signal.SIGTERM)
-    operator.hears(healthy, 1, "no copy on a node that answers", "start the nodes that are down")
-    operator.hears(sick, 5, sick.authority, "start the node")
+    operator.hears(healthy, "no copy on a node that answers", "start the nodes that are down")
+    operator.hears(sick, sick.authority, "start the node")
     sick.start()
 
 
@@ -182,10 +182,10 @@ def only_copies_on_a_stopped_node(operator, healthy, _, sick):
 def two_of_five_destroyed(operator, healthy, *others):
     files = stock(operator.cluster, copies=2, count=90)
     ids = destroy(*others[-2:])
-    operator.hears(healthy, 1, "no copy on a node that answers", "gossip-cdn forget")
+    operator.hears(healthy, "no copy on a node that answers", "gossip-cdn forget")
     operator.forgets(*ids)
     for node in operator.cluster.running():
-        operator.hears(node, 1, "lost", "upload the files again")
+        operator.hears(node, "lost", "upload the files again")
     for key in lost_files(healthy):
         put(healthy, key, files[key])
 
@@ -194,7 +194,7 @@ def two_of_five_destroyed(operator, healthy, *others):
 def only_copies_on_an_expelled_node(operator, healthy, _, victim):
     stock(operator.cluster, copies=1)
     healthy.output("expel", *destroy(victim), "--yes")
-    operator.hears(healthy, 1, "lost", "gossip-cdn rm ID")
+    operator.hears(healthy, "lost", "gossip-cdn rm ID")
     healthy.output("rm", *lost_files(healthy).values())
 
 
@@ -215,7 +215,7 @@ def overwrite_lost(operator, absent, victim, damaged):
     absent.start()
     operator.forgets(*ids)
     for node in absent, damaged:
-        operator.hears(node, 1, "lost", "gossip-cdn salvage")
+        operator.hears(node, "lost", "gossip-cdn salvage")
     damaged.output("salvage", "--yes")
     answer = absent.client().s3("GET", "key")
     expect(answer.body == old and answer.headers["etag"].strip('"') in tag, "the older version is not back")
@@ -224,8 +224,8 @@ def overwrite_lost(operator, absent, victim, damaged):
 @state(3)
 def cut_off(operator, healthy, other, sick):
     heal = operator.network.impair([(sick.host, healthy.host), (sick.host, other.host)], CUT)
-    operator.hears(sick, 1, "1 of 3 voters alive", "cut off")
-    operator.hears(healthy, 0, sick.authority, "reachable")
+    operator.hears(sick, "1 of 3 voters alive", "cut off")
+    operator.hears(healthy, sick.authority, "reachable")
     heal()
 
 
@@ -236,7 +236,7 @@ def restarted_while_the_others_are_down(operator, first, second, sick):
     for node in first, second:
         node.stop()
     sick.start()
-    operator.hears(sick, 1, "1 of 3 voters alive", "that are down")
+    operator.hears(sick, "1 of 3 voters alive", "that are down")
     for node in first, second:
         node.start()
 
@@ -245,9 +245,9 @@ def restarted_while_the_others_are_down(operator, first, second, sick):
 def majority_destroyed(operator, survivor, *victims):
     stock(operator.cluster, copies=3)
     ids = destroy(*victims)
-    operator.hears(survivor, 1, "1 of 3 voters alive", "gossip-cdn recover")
+    operator.hears(survivor, "1 of 3 voters alive", "gossip-cdn recover")
     survivor.output("recover", "--yes")
-    operator.hears(survivor, 0, "too few copies", "gossip-cdn forget")
+    operator.hears(survivor, "too few copies", "gossip-cdn forget")
     operator.forgets(*ids)
 
 
@@ -262,8 +262,8 @@ def disk_replaced_and_invitation_used_up(operator, founder, _, sick):
     ids = rejoin(invitation)
     wait_until("the node has joined", lambda: sick.client().send("GET", "/readyz").status == 200)
     ids += rejoin(invitation)
-    operator.hears(sick, 1, "already been used", "--join and the new invitation")
-    operator.hears(founder, 0, sick.authority, "gossip-cdn forget")
+    operator.hears(sick, "already been used", "--join and the new invitation")
+    operator.hears(founder, sick.authority, "gossip-cdn forget")
     sick.stop(signal.SIGTERM)
     sick.start("--join", founder.output("invite").split()[-1])
     operator.forgets(*ids)
@@ -276,8 +276,8 @@ def founder_lost_its_disk(operator, founder, healthy, _):
     backup.write_text(founder.output("key", "backup", GOSSIP_CDN_KEY=(founder.data / "admin-key").read_text().strip()))
     ids = destroy(founder)
     founder.start()
-    operator.hears(founder, 1, "has created a new network", "--join owner.key")
-    operator.hears(healthy, 1, "belongs to another network", "gossip-cdn doctor")
+    operator.hears(founder, "has created a new network", "--join owner.key")
+    operator.hears(healthy, "belongs to another network", "gossip-cdn doctor")
     founder.destroy()
     founder.start("--join", backup)
     operator.forgets(*ids)
@@ -287,7 +287,7 @@ def founder_lost_its_disk(operator, founder, healthy, _):
 def expelled_and_still_running(operator, founder, *others):
     sick = others[-1]
     founder.output("expel", sick.status()["id"], "--yes")
-    operator.hears(sick, 1, "expelled", "move the folder aside")
+    operator.hears(sick, "expelled", "move the folder aside")
     sick.destroy()
     sick.start("--join", founder.output("invite").split()[-1])
 
@@ -298,7 +298,7 @@ def payload_folder_gone_at_the_start(operator, sick):
     sick.stop(signal.SIGTERM)
     saved = (sick.data / "payloads").rename(operator.cluster.folder / "saved")
     sick.start()
-    operator.hears(sick, 1, "gone from this node's disk", "copy them back")
+    operator.hears(sick, "gone from this node's disk", "copy them back")
     shutil.copytree(saved, sick.data / "payloads", dirs_exist_ok=True)
     sick.stop(signal.SIGTERM)
     sick.start()
@@ -308,7 +308,7 @@ def payload_folder_gone_at_the_start(operator, sick):
 def payload_folder_removed_while_running(operator, sick):
     files = stock(operator.cluster, copies=1)
     (sick.data / "payloads").rename(sick.data.parent / "removed")
-    operator.hears(sick, 1, "gone from this node's disk", "upload the same files again")
+    operator.hears(sick, "gone from this node's disk", "upload the same files again")
     for key, content in files.items():
         put(sick, key, content)
 
@@ -325,10 +325,11 @@ def only_copies_rotten_in_a_drain(operator, healthy, sick):
     wait_until("the node is ready", lambda: sick.client().send("GET", "/readyz").status == 200)
     expect(sick.command("drain").returncode == 1, "the drain hides the loss")
     for node in sick, healthy:
-        operator.hears(node, 1, "lost", "upload the files again")
+        operator.hears(node, "lost", "upload the files again")
     for key in lost_files(healthy):
         put(healthy, key, files[key])
-    operator.hears(sick, 0, "This node is drained", "can be shut down")
+    # The loss is cured, and a drain is no broken state.
+    operator.hears(sick, "This node is drained", "can be shut down", code=0)
     gone = sick.status()["id"]
     sick.output("drain")
     sick.stop(signal.SIGTERM)
@@ -343,8 +344,8 @@ def journal_truncated(operator, healthy, _, sick):
     subprocess.run(["truncate", "--size=4096", sick.data / "journal"], check=True)
     ended = subprocess.run(sick.host.command(sick.binary, "node", "--data", sick.data), capture_output=True, text=True)
     expect("journal is truncated" in ended.stderr and "--join" in ended.stderr, f"the node says: {ended.stderr}")
-    operator.hears(sick, 5, sick.authority, "its log")
-    operator.hears(healthy, 0, sick.authority, "gossip-cdn forget")
+    operator.hears(sick, sick.authority, "its log")
+    operator.hears(healthy, sick.authority, "gossip-cdn forget")
     shutil.rmtree(sick.data)
     sick.start("--join", healthy.output("invite").split()[-1])
     operator.forgets(gone)

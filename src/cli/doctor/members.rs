@@ -28,7 +28,7 @@ pub(super) fn exclusion(standing: &Standing, known: &Members, has_files: bool) -
 /// The findings about the other members, for a node that is inside its network.
 pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
     let others = refusing_addresses(standing, known).chain(foreign_callers(standing, known)).chain(owner_key(known));
-    [states(standing, known)].into_iter().chain(others).collect()
+    [states(standing, known)].into_iter().chain(silent(known)).chain(others).collect()
 }
 
 fn is_alone(known: &Members) -> bool {
@@ -148,8 +148,6 @@ fn states(standing: &Standing, known: &Members) -> Finding {
     let count = |state| known.members.iter().filter(|member| member.state == state).count();
     let detail = format!("{} alive, {} suspect, {} dead, {} left", count(Alive), count(Suspect), count(Dead), count(Left));
     let overbooked = Vec::from_iter(known.members.iter().filter(|member| member.overbooked).map(|member| member.id.as_str()));
-    let silent = known.members.iter().filter(|member| matches!(member.state, Suspect | Dead));
-    let silent = Vec::from_iter(silent.take(MAX_NAMED).map(|member| format!("{} at {}", member.id, member.address)));
     if !overbooked.is_empty() {
         let detail =
             format!("{detail}; these nodes joined with an invitation that was used more often than allowed: {}", overbooked.join(", "));
@@ -157,9 +155,7 @@ fn states(standing: &Standing, known: &Members) -> Finding {
     } else if let Some(address) = shared_address(known) {
         let remedy = "give each node its own address with --advertise: only one node is reachable at a shared address";
         Finding::warning(CHECK, format!("{detail}: several nodes advertise {address}"), remedy)
-    } else if !silent.is_empty() {
-        Finding::warning(CHECK, format!("{detail}; no answer from {}", silent.join(", ")), ABSENT)
-    } else if count(Alive) + count(Left) < 2 {
+    } else if [Alive, Suspect, Dead, Left].map(count).iter().sum::<usize>() < 2 {
         let remedy = if standing.closed {
             "data is not replicated: to add a node, run `gossip-cdn invite` on the node that created the network"
         } else {
@@ -169,6 +165,14 @@ fn states(standing: &Standing, known: &Members) -> Finding {
     } else {
         Finding::fine(CHECK, detail)
     }
+}
+
+/// The members that have stopped answering without saying that they leave. A suspicion may still be refuted.
+fn silent(known: &Members) -> Option<Finding> {
+    let silent = Vec::from_iter(known.members.iter().filter(|member| matches!(member.state, Suspect | Dead)));
+    let named = list(&Vec::from_iter(silent.iter().take(MAX_NAMED).map(|member| format!("{} at {}", member.id, member.address))))?;
+    let is_own_dead = silent.iter().any(|member| member.state == Dead && known.is_own(member));
+    Some(Finding::of_others(CHECK, is_own_dead, format!("no answer from {named}"), ABSENT))
 }
 
 /// An address that several living nodes advertise. A dead one may have had it before, and hidden ones may be in
@@ -185,19 +189,30 @@ mod tests {
     use gossip_cdn_schema::status::RefusalReason;
 
     use super::*;
+    use crate::doctor::Verdict;
 
     fn details(standing: &Standing, states: [MemberStatus; 3]) -> String {
         let member = |(state, address): (_, &str)| MemberResponse { state, address: address.into(), ..MemberResponse::default() };
         let known = Members { members: states.into_iter().zip(["http://a", "http://b", "http://b"]).map(member).collect() };
         let findings = exclusion(standing, &known, true).map_or_else(|| check(standing, &known), |finding| vec![finding]);
-        assert!(findings.iter().all(|finding| finding.remedy.is_some()));
-        findings.into_iter().map(|finding| finding.detail).collect()
+        findings.into_iter().filter(|finding| finding.remedy.is_some()).map(|finding| finding.detail).collect()
     }
 
     #[test]
     fn nodes_that_advertise_one_address_are_told() {
         assert!(details(&Standing::default(), [Alive; 3]).ends_with("several nodes advertise http://b"));
         assert!(!details(&Standing::default(), [Alive, Dead, Alive]).contains("advertise"));
+    }
+
+    #[test]
+    fn a_dead_member_is_a_fault_only_for_its_owner() {
+        let verdict = |state, owner: &str| {
+            let own = MemberResponse { is_self: true, owner_number: Some("1".into()), ..MemberResponse::default() };
+            let other = MemberResponse { state, owner_number: Some(owner.into()), ..MemberResponse::default() };
+            silent(&Members { members: vec![own, other] }).map(|finding| finding.verdict)
+        };
+        let verdicts = [verdict(Dead, "1"), verdict(Dead, "2"), verdict(Suspect, "1"), verdict(Left, "1")];
+        assert_eq!(verdicts, [Some(Verdict::Fault), Some(Verdict::Warning), Some(Verdict::Warning), None]);
     }
 
     #[test]

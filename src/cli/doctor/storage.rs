@@ -1,10 +1,11 @@
 //! The checks of what the node stores: whether it has room, and whether it has found damage.
 
+use gossip_cdn_schema::members::Members;
 use serde_json::Value;
 
 use super::Finding;
 use crate::error::CommandError;
-use crate::screen::{bytes, entries, text_of};
+use crate::screen::{bytes, entries};
 
 /// With less room than this, a node counts as full. It refuses an upload before the last byte is taken.
 const LEAST_ROOM: u64 = 1 << 20;
@@ -79,12 +80,14 @@ pub(super) fn copies(placement: &Value) -> Finding {
 }
 
 /// The other nodes that have no room for further copies.
-pub(super) fn full_members(placement: &Value, status: &Value) -> Option<Finding> {
+pub(super) fn full_members(placement: &Value, known: &Members) -> Option<Finding> {
     let is_full = |node: &&Value| node["space"].as_u64().zip(node["room"].as_u64()).is_some_and(|(space, room)| lacks_room(space, room));
-    let others = entries(placement, "nodes").filter(|node| node["live"] == true && node["id"] != status["id"]);
-    let full = Vec::from_iter(others.filter(is_full).map(|node| text_of(node, "address")));
+    let other = |node: &Value| known.members.iter().find(|member| !member.is_self && node["id"] == member.id);
+    let full = Vec::from_iter(entries(placement, "nodes").filter(|node| node["live"] == true).filter(is_full).filter_map(other));
+    let addresses = Vec::from_iter(full.iter().map(|member| member.address.as_str())).join(", ");
+    let detail = format!("these nodes have no room for copies: {addresses}");
     let remedy = "delete blobs, give these nodes more space, or add a node; `gossip-cdn doctor --node URL` shows what fills one";
-    (!full.is_empty()).then(|| Finding::warning("copies", format!("these nodes have no room for copies: {}", full.join(", ")), remedy))
+    (!full.is_empty()).then(|| Finding::of_others("copies", full.iter().any(|member| known.is_own(member)), detail, remedy))
 }
 
 fn lacks_room(space: u64, room: u64) -> bool {

@@ -435,16 +435,16 @@ fn doctor_names_a_remedy_for_what_is_wrong() {
         (done.code == code).then(|| done.json())
     };
     let verdict = |json: &Value, check: &str| {
-        let found = json["checks"].as_array().unwrap().iter().find(|finding| finding["check"] == check).cloned().unwrap();
+        let found = json["checks"].as_array().unwrap().iter().rfind(|finding| finding["check"] == check).cloned().unwrap();
         let is_fine = found["verdict"] == "fine";
         assert_eq!(found["remedy"].is_null(), is_fine, "{found}");
         found["verdict"].as_str().unwrap().to_owned()
     };
-    let expected = [("members", "warning"), ("bootstrap", "warning"), ("consensus", "fault")];
-    eventually("a dead member is worth a warning, and messages that wait for it a fault", || {
+    let expected = [("members", "fault"), ("bootstrap", "warning"), ("consensus", "fault")];
+    eventually("a dead member and the messages that wait for it are faults", || {
         findings(at(&network.nodes[0]), 1).is_some_and(|json| expected.iter().all(|(check, found)| verdict(&json, check) == *found))
     });
-    let dead = findings(at(&network.nodes[1]), 5).expect("a node that does not answer is 5");
+    let dead = findings(at(&network.nodes[1]), 1).expect("a node that does not answer is a fault");
     assert_eq!(verdict(&dead, "node"), "fault");
     let full = Node::start(&["--no-bootstrap", "--reserve", "1024TiB"]);
     let json = findings(at(&full), 1).expect("a full disk is 1");
@@ -501,9 +501,7 @@ fn the_exit_code_says_how_it_went() {
     assert!(conflict.said.contains("replaced"), "{}", conflict.said);
 
     node.server.kill();
-    for arguments in
-        [&["get", UNKNOWN][..], &["put", &path], &["ls"], &["rm", UNKNOWN], &["status"], &["members"], &["forget", UNKNOWN], &["doctor"]]
-    {
+    for arguments in [&["get", UNKNOWN][..], &["put", &path], &["ls"], &["rm", UNKNOWN], &["status"], &["members"], &["forget", UNKNOWN]] {
         run(at(&node), arguments).expect(5);
     }
 }

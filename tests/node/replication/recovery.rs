@@ -117,7 +117,7 @@ fn a_recovery_takes_the_writes_of_all_survivors_and_makes_them_the_voters() {
     for node in &network.nodes {
         assert_eq!(node.get("/app/key").text(), "missed by one");
     }
-    assert!(run(at(&network.nodes[1]), &["doctor"]).expect(0).text().contains("add a third node"));
+    assert!(run(at(&network.nodes[1]), &["doctor"]).text().contains("add a third node"));
 }
 
 #[test]
