@@ -14,6 +14,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -118,7 +119,9 @@ def check_loss(survivors, victim):
     wait_until("the victim is declared dead", lambda: all(node.state_of(gone) == "dead" for node in survivors))
     print(f"forget takes {timed(lambda: survivors[0].output('forget', gone, '--yes'))[1]:.1f} s")
     since = now()
-    ended = survivors[1].command("doctor")
+    # A node that has only just started says that it cannot tell yet.
+    while (ended := survivors[1].command("doctor")).stdout.startswith("unknown") and now() - since < LOSS_LIMIT:
+        time.sleep(1)
     seconds, said = now() - since, ended.stdout.splitlines()[0]
     print(f"{seconds:.1f} s later, doctor at the other node exits with {ended.returncode}: {said}")
     expect(ended.returncode == 1 and "lost" in said, "doctor does not report the loss")
