@@ -35,7 +35,8 @@ class Client:
         self.authority, self._key = authority, key
         self._connection = http.client.HTTPConnection(authority, timeout=timeout)
 
-    def send(self, method, target, body=None, headers=()):
+    def send(self, method, target, body=None, headers=(), streams=False):
+        """With `streams`, the body of the answer is a file, from which the caller reads."""
         try:
             if not self._connection.sock:
                 self._connection.connect()
@@ -44,12 +45,12 @@ class Client:
         try:
             self._connection.request(method, target, body, dict(headers))
             response = self._connection.getresponse()
-            return Answer(response.status, response.headers, response.read())
+            return Answer(response.status, response.headers, response if streams else response.read())
         except (OSError, http.client.HTTPException):
             self._connection.close()
             return Answer(NO_ANSWER)
 
-    def s3(self, method, key="", body=None, headers=(), query=()):
+    def s3(self, method, key="", body=None, headers=(), query=(), streams=False):
         """Sends a request for a key of the bucket, with a signature of version 4."""
         path, date = f"/{BUCKET}/{key}".rstrip("/"), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         query = urlencode(sorted(dict(query).items()), quote_via=quote)
@@ -62,4 +63,4 @@ class Client:
             secret = hmac.digest(secret, step.encode(), "sha256")
         signature = hmac.digest(secret, f"AWS4-HMAC-SHA256\n{date}\n{scope}\n{digest}".encode(), "sha256").hex()
         headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={self._key[0]}/{scope}, SignedHeaders={names}, Signature={signature}"
-        return self.send(method, f"{path}?{query}" if query else path, body, headers)
+        return self.send(method, f"{path}?{query}" if query else path, body, headers, streams)

@@ -128,6 +128,16 @@ class Node:
     def status(self):
         return json.loads(self.ask("GET", "/status").body)
 
+    def placement(self):
+        return json.loads(self.ask("GET", "/-/placement").body)
+
+    def metric(self, name):
+        return float(re.search(f"^{name} (.*)$", self.ask("GET", "/metrics").body.decode(), re.MULTILINE)[1])
+
+    def received_bytes(self):
+        """All bytes that the node's host has received from the network."""
+        return int(re.search(r"eth0: *(\d+)", Path(f"/proc/{self.process.pid}/net/dev").read_text())[1])
+
     def state_of(self, member):
         """What this node thinks of the member with that id."""
         members = json.loads(self.ask("GET", "/members").body)["members"]

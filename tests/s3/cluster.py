@@ -42,7 +42,9 @@ def minio():
     return servers
 
 
-def nodes():
+def nodes(binary):
+    Node.binary = binary
+    network.cache_clear()
     eventually(lambda: len(network()[0].ask("GET", "/status")["epoch"]["voters"]) == 3)
     return [node.authority for node in network()]
 
@@ -52,7 +54,7 @@ def spread(servers, script, arguments):
 
 
 def put(servers, turn):
-    """PUT of 4 KiB, requests a second (goal: at least 3)"""
+    """PUT of 4 KiB, requests a second (goal: 3 times MinIO's)"""
     for server in servers:
         paths = (presigned(server, "PUT", f"put/{turn}-{server}-{number}".replace(":", "-")) for number in range(SECONDS * 10_000))
         (FOLDER / f"{server}-0").write_text("\n".join(paths))
@@ -60,7 +62,7 @@ def put(servers, turn):
 
 
 def get(servers, turn):
-    """GET of 4 KiB, requests a second (goal: at least 5)"""
+    """GET of 4 KiB, requests a second (goal: 5 times MinIO's)"""
     if turn == 0:
         fill(servers[0], "get", 1000, SIZE)
     for server in servers:
@@ -71,18 +73,19 @@ def get(servers, turn):
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--pairs", type=int, default=5, help="turns of each cluster")
 parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
+parser.add_argument("--baseline", help="compare with three nodes of this other build instead of MinIO")
 parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
 options = parser.parse_args()
 if not options.isolated:
     sys.exit(subprocess.call(["unshare", "--map-root-user", "--net", sys.executable, *sys.argv, "--isolated"]))
 subprocess.run(["ip", "-batch", "-"], input=f"link set lo up\naddress add {HOST}/32 dev lo\n", text=True, check=True)
-Node.binary = options.binary
-clusters = {"MinIO": minio(), "nodes": nodes()}
+peer = "the baseline" if options.baseline else "MinIO"
+clusters = {peer: nodes(options.baseline) if options.baseline else minio(), "nodes": nodes(options.binary)}
 for servers in clusters.values():
     eventually(lambda: all(map(has_bucket, servers)))
 for row in get, put:
     turns = [{name: row(servers, turn) for name, servers in clusters.items()} for turn in range(options.pairs)]
     print(row.__doc__)
     for name in clusters:
-        ratio = median(turn[name] / turn["MinIO"] for turn in turns)
-        print(f"  {name}: {median(turn[name] for turn in turns):.0f}, {ratio:.2f} of MinIO", flush=True)
+        ratio = median(turn[name] / turn[peer] for turn in turns)
+        print(f"  {name}: {median(turn[name] for turn in turns):.0f}, {ratio:.2f} of {peer}", flush=True)

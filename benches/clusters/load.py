@@ -1,0 +1,143 @@
+"""The clients. They run in a process of their own, so that they do not hold up the packets of delayed links."""
+
+import multiprocessing
+import random
+import socket
+import subprocess
+import sys
+import threading
+import uuid
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+
+from client import BUCKET, Client, now
+from cluster import expect
+
+KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+CLIENTS = 32
+# The defaults of the AWS CLI.
+PART, PARTS_AT_ONCE = 8 * MIB, 10
+_NOISE = memoryview(random.Random(0).randbytes(3 * PART))
+
+
+def content(name, size):
+    """Bytes that can be neither compressed nor deduplicated, and that cost the client nothing."""
+    start = random.Random(name).randrange(2 * PART)
+    return _NOISE[start : start + size]
+
+
+class Load:
+    """Requests to one server."""
+
+    _process = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+
+    def __init__(self, product, server=0):
+        self.authority, self.key = product.authorities[server], product.key
+
+    def run(self, method, *arguments):
+        return self._process.submit(method, self, *arguments).result()
+
+    def _each(self, items, clients, request):
+        """Makes a request for each item. Returns the seconds for all of them, and the results."""
+        own = threading.local()
+
+        def send(item):
+            own.client = getattr(own, "client", None) or Client(self.authority, 600, self.key)
+            return request(own.client, item)
+
+        with ThreadPoolExecutor(clients) as pool:
+            began, results = now(), list(pool.map(send, items))
+            return now() - began, results
+
+    def _timed(self, items, request):
+        """The seconds of each request of one client."""
+
+        def timed(client, item):
+            began = now()
+            request(client, item)
+            return now() - began
+
+        return self._each(items, 1, timed)[1]
+
+    def put(self, sizes):
+        """Uploads an object of that size under each key. Returns the seconds."""
+        put = lambda client, key: checked(client.s3("PUT", key, small(key, sizes[key])))
+        return self._each(sizes, CLIENTS, put)[0]
+
+    def get(self, sizes):
+        """Reads what `put` has uploaded. Returns the seconds."""
+        get = lambda client, key: expect(checked(client.s3("GET", key)).body == small(key, sizes[key]), f"{key} has other bytes")
+        return self._each(sizes, CLIENTS, get)[0]
+
+    def put_in_parts(self, key, size):
+        """Returns the seconds for the parts, and for the completion."""
+        client = Client(self.authority, 600, self.key)
+        (upload,) = checked(client.s3("POST", key, query={"uploads": ""})).elements("UploadId")
+
+        def put(client, number):
+            answer = client.s3("PUT", key, content(number, PART), query={"partNumber": number, "uploadId": upload})
+            return f"<Part><PartNumber>{number}</PartNumber><ETag>{checked(answer).headers['etag']}</ETag></Part>"
+
+        seconds, parts = self._each(range(1, size // PART + 1), PARTS_AT_ONCE, put)
+        xml = f"<CompleteMultipartUpload>{''.join(parts)}</CompleteMultipartUpload>"
+        return seconds, *self._timed([xml], lambda client, xml: checked(client.s3("POST", key, xml, query={"uploadId": upload})))
+
+    def copy(self, key):
+        copy = lambda client, key: checked(client.s3("PUT", f"{key}-copy", headers={"x-amz-copy-source": f"/{BUCKET}/{key}"}))
+        return self._timed([key], copy)[0]
+
+    def get_ranges(self, key, ranges):
+        """Reads ranges of what `put_in_parts` has uploaded, each within one part. Returns the seconds of each."""
+
+        def get(client, range):
+            body = checked(client.s3("GET", key, headers={"range": f"bytes={range.start}-{range.stop - 1}"})).body
+            expect(body == content(range.start // PART + 1, PART)[range.start % PART :][: len(range)], f"{range} has other bytes")
+
+        return self._timed(ranges, get)
+
+    def get_parts(self, key, size):
+        """Reads all that `put_in_parts` has uploaded, in one request. Returns the seconds."""
+
+        def get(client, key):
+            response = client.s3("GET", key, streams=True).body
+            for number in range(1, size // PART + 1):
+                expect(response.read(PART) == content(number, PART).tobytes(), f"part {number} has other bytes")
+
+        return self._timed([key], get)[0]
+
+    def miss(self, folder, count):
+        """Asks the native API for keys and GUIDs that do not exist. Returns the seconds of each request."""
+        headers = {"authorization": "Bearer {}:{}".format(*self.key)}
+        ask = lambda client, path: expect(client.send("GET", path, headers=headers).status == 404, f"{path} exists")
+        return self._timed([f"{folder}/{uuid.uuid4()}" for _ in range(count)], ask)
+
+
+def small(key, size):
+    return key.encode() + content(key, size - len(key))
+
+
+def checked(answer):
+    is_error = answer.status not in (200, 206) or answer.body[:200].count(b"<Error>")
+    expect(not is_error, f"a request has failed with {answer.status}: {answer.body[:300]}")
+    return answer
+
+
+def tcp_seconds(sender, receiver, size):
+    """How long one TCP connection between two hosts takes for so many bytes."""
+    with subprocess.Popen(sender.command(sys.executable, __file__, "send", sender.address, str(size)), stdout=subprocess.PIPE) as sending:
+        sending.stdout.readline()
+        return float(subprocess.check_output(receiver.command(sys.executable, __file__, "receive", sender.address, str(size))))
+
+
+if __name__ == "__main__":
+    role, address, left = sys.argv[1], (sys.argv[2], 9), int(sys.argv[3])
+    if role == "send":
+        with socket.create_server(address) as server:
+            print(flush=True)
+            connection, _ = server.accept()
+            for _ in range(left // PART):
+                connection.sendall(_NOISE[:PART])
+    else:
+        began, connection, buffer = now(), socket.create_connection(address), bytearray(PART)
+        while connection.recv_into(buffer):
+            pass
+        print(now() - began)

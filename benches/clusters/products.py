@@ -1,0 +1,145 @@
+"""Starts the products that are compared. Each server has a host of its own, and each cluster an empty bucket."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from client import BUCKET, KEY, SECRET, Client
+from cluster import Cluster, Node, wait_until
+
+# Garage demands this form. The key opens only data that is removed after the turn.
+PEER_KEY = "GK" + "1" * 24, "2" * 64
+
+
+class Product:
+    """A cluster that keeps `copies` copies of each object. `authorities` are the S3 addresses of its servers."""
+
+    key = PEER_KEY
+
+    def __init__(self, hosts, copies, options):
+        self.hosts, self.copies, self.options, self.processes = hosts, copies, options, []
+        self.folder = Path(tempfile.mkdtemp(prefix="compare-", dir=os.environ.get("TMPDIR", os.environ["TARGET"])))
+
+    def __enter__(self):
+        self.start()
+        wait_until(f"{self.name} has its bucket", lambda: all(self.client(at).s3("HEAD").status == 200 for at in self.authorities))
+        return self
+
+    def __exit__(self, *_):
+        for process in self.processes:
+            process.kill()
+            process.wait()
+        shutil.rmtree(self.folder)
+
+    def spawn(self, host, *command, **variables):
+        with open(self.folder / f"{host.name}.log", "a") as log:
+            self.processes.append(subprocess.Popen(host.command(*command), stdout=log, stderr=log, env=os.environ | variables))
+
+    def client(self, authority):
+        return Client(authority, 30, self.key)
+
+    def await_copies(self, count):
+        """Waits until `count` objects have all their copies. A peer counts as done with its last answer, in its favour."""
+
+
+class Garage(Product):
+    name = "Garage"
+    promise = "bytes and metadata are synced on 2 disks (both fsync settings on); a third copy may follow"
+    # With fsync, Garage writes faster with SQLite than with its default, LMDB.
+    engine = "sqlite"
+
+    def start(self):
+        self.authorities = [f"{host.address}:3900" for host in self.hosts]
+        for host in self.hosts:
+            self.settings_of(host).write_text(self.settings(host))
+            self.spawn(host, "garage", "-c", self.settings_of(host), "server", RUST_LOG="warn")
+        first, *others = self.hosts
+        ids = [wait_until("Garage runs", lambda: self.ask(host, "status") and self.ask(host, "node", "id", "-q")) for host in self.hosts]
+        steps = [(host, "node", "connect", ids[0]) for host in others]
+        steps += [(first, "layout", "assign", "-z", f"zone{number}", "-c", "1T", id[:16]) for number, id in enumerate(ids)]
+        steps += [(first, "layout", "apply", "--version", "1"), (first, "key", "import", "--yes", *self.key)]
+        steps += [(first, "bucket", "create", BUCKET), (first, "bucket", "allow", "--read", "--write", "--key", self.key[0], BUCKET)]
+        for step in steps:
+            wait_until(f"Garage accepts {step[1:3]}", lambda: self.ask(*step))
+
+    def settings_of(self, host):
+        return self.folder / f"{host.name}.toml"
+
+    def settings(self, host):
+        return f"""
+            metadata_dir = "{self.folder}/{host.name}/metadata"
+            data_dir = "{self.folder}/{host.name}/data"
+            db_engine = "{self.engine}"
+            metadata_fsync = true
+            data_fsync = true
+            replication_factor = {self.copies}
+            rpc_bind_addr = "{host.address}:3901"
+            rpc_public_addr = "{host.address}:3901"
+            rpc_secret = "{self.key[1]}"
+            [s3_api]
+            s3_region = "us-east-1"
+            api_bind_addr = "{host.address}:3900"
+        """
+
+    def ask(self, host, *words):
+        """The output of a command, or `None` if it fails."""
+        ended = subprocess.run(host.command("garage", "-c", self.settings_of(host), *words), capture_output=True, text=True)
+        return (ended.stdout.strip() or "done") if ended.returncode == 0 else None
+
+
+class GarageForReads(Garage):
+    engine = "lmdb"
+
+
+class Minio(Product):
+    name = "MinIO"
+    promise = "4 servers with 2 data and 2 parity shards; at least 3 disks have synced theirs"
+
+    def start(self):
+        self.authorities = [f"{host.address}:9000" for host in self.hosts]
+        drives = [f"http://{authority}{self.folder}/{host.name}" for host, authority in zip(self.hosts, self.authorities)]
+        # MinIO refuses drives on the system's disk unless it runs in CI.
+        variables = {"MINIO_ROOT_USER": self.key[0], "MINIO_ROOT_PASSWORD": self.key[1], "MINIO_BROWSER": "off", "CI": "true"}
+        for host in self.hosts:
+            self.spawn(host, "minio", "server", "--quiet", *(drives if len(drives) > 1 else [self.folder / host.name]), **variables)
+        wait_until("MinIO runs", lambda: self.client(self.authorities[0]).s3("PUT").status in (200, 409))
+
+
+class Nodes(Product):
+    name = "Gossip CDN"
+    promise = "the bytes are synced on 2 disks, and the record on a majority of the voters (a strong bucket)"
+    key = KEY, SECRET
+
+    def start(self):
+        self.cluster = Cluster(self.hosts, self.binary()).__enter__()
+        self.nodes, self.authorities = self.cluster.nodes, [node.authority for node in self.cluster.nodes]
+        if len(self.nodes) > self.copies:
+            self.nodes[0].output("settings", f"copies={self.copies}")
+            wait_until("the setting has spread", lambda: all(f"copies={self.copies}" in node.output("settings") for node in self.nodes))
+
+    def binary(self):
+        return self.options.binary
+
+    def __exit__(self, *error):
+        self.cluster.__exit__(*error)
+        super().__exit__(*error)
+
+    def add_node(self, host):
+        node = Node(len(self.nodes), host, self.binary(), self.cluster.folder)
+        self.nodes.append(node)
+        node.start("--join", f"http://{self.authorities[0]}")
+        return node
+
+    def await_copies(self, count):
+        # The settings of the bucket have a payload too.
+        kept = lambda: sum(node.placement()["kept"] for node in self.cluster.running())
+        wait_until("exactly the right copies are kept", lambda: kept() == (count + 1) * self.copies)
+
+
+class Baseline(Nodes):
+    name = "baseline"
+
+    def binary(self):
+        return self.options.baseline
