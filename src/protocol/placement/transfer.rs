@@ -38,13 +38,10 @@ pub const MAX_IN_FLIGHT_PER_PEER: u64 = 8 << 20;
 pub const MAX_IN_FLIGHT: u64 = 24 << 20;
 /// A transfer counts as at least this many bytes, because it also takes a connection, a thread and two files.
 pub const MIN_IN_FLIGHT: u64 = 512 << 10;
-/// Most throttled transfers at once.
-pub const MAX_THROTTLED: usize = 3;
 /// Most transfers at once: the sum of what the lanes allow.
-pub const MAX_RUNNING: usize = 66 + MAX_THROTTLED;
-const _: () = assert!(
-    (MAX_RUNNING - MAX_THROTTLED) as u64 == MAX_IN_FLIGHT / MAX_BATCH_BYTES + MAX_IN_FLIGHT / MIN_IN_FLIGHT + 2 * (MAX_IN_FLIGHT / PART)
-);
+pub const MAX_RUNNING: usize = 114;
+const _: () =
+    assert!(MAX_RUNNING as u64 == MAX_IN_FLIGHT / MAX_BATCH_BYTES + 2 * (MAX_IN_FLIGHT / MIN_IN_FLIGHT) + 2 * (MAX_IN_FLIGHT / PART));
 /// Payloads of at least so many bytes are fetched from several holders at once. A guess: for a smaller one, finding a
 /// second holder takes longer than it saves.
 pub const PARALLEL_FROM: u64 = 16 << 20;
@@ -55,8 +52,7 @@ pub const MAX_HOLDERS: usize = 4;
 pub const RAMP_UP_INTERVAL: Duration = Duration::from_millis(200);
 /// Most different sizes of one payload that are kept as claims.
 const MAX_CLAIMS: usize = 4;
-/// Largest payload that travels in a batch. Also the largest that the node's store keeps inside its database, which
-/// rounds the size of key, value and 8 bytes up to the next power of two.
+/// Largest payload that travels in a batch. Also the largest that the node's store keeps inside its database.
 pub const SMALL: u64 = (64 << 10) - 64;
 /// Most payloads in a batch.
 pub const MAX_BATCH: usize = 128;
@@ -122,19 +118,15 @@ impl Lane {
     pub fn in_flight(self, size: u64) -> u64 {
         match self {
             Self::Batch => MAX_BATCH_BYTES,
-            Self::Medium => size.max(MIN_IN_FLIGHT),
-            Self::Large | Self::Cache | Self::Throttled => PART,
+            Self::Medium | Self::Large | Self::Cache | Self::Throttled => size.clamp(MIN_IN_FLIGHT, PART),
         }
     }
 
-    /// Whether another transfer may start while this many bytes are in flight from its peer and in total.
+    /// Whether another transfer may start in a lane that has this many bytes in flight from its peer and in total.
     ///
     /// The size of the new transfer does not matter. Otherwise a stream of smaller payloads could starve it.
-    pub fn has_room(self, from_peer: u64, total: u64) -> bool {
-        match self {
-            Self::Throttled => from_peer == 0 && total < MAX_THROTTLED as u64 * PART,
-            Self::Batch | Self::Medium | Self::Large | Self::Cache => from_peer < MAX_IN_FLIGHT_PER_PEER && total < MAX_IN_FLIGHT,
-        }
+    pub fn has_room(from_peer: u64, total: u64) -> bool {
+        from_peer < MAX_IN_FLIGHT_PER_PEER && total < MAX_IN_FLIGHT
     }
 }
 
@@ -280,10 +272,8 @@ impl Transfers {
     /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if it is wanted
     /// already, or if there is no room.
     ///
-    /// A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate. At most
-    /// [`MAX_THROTTLED`] throttled transfers run at once, each from a different peer. One payload cannot use all of
-    /// them. The throttle is lifted when the payload is also requested for another reason, such as a client's read or
-    /// the replication of a new upload.
+    /// A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate. The throttle is lifted
+    /// when the payload is also requested for another reason, such as a client's read or the replication of a new upload.
     ///
     /// A repair does not start before its scheduled time. Repairs are queued only while the queue is less than three
     /// quarters full (`MAX_WANTS_FOR_REPAIR`). The last quarter is left for reads and new uploads, so they rarely evict
@@ -374,9 +364,6 @@ impl Transfers {
     pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
         let Some(want) = self.wants.get(&hash) else { return Choice::Nobody };
         let lane = want.lane();
-        if lane == Lane::Throttled && want.running.len() + 1 >= MAX_THROTTLED {
-            return Choice::AllBusy;
-        }
         let at_it: Vec<NodeId> = want.running.iter().filter_map(|transfer| self.holder(*transfer)).collect();
         let candidates: Vec<NodeId> = want.usable(members).filter(|node| !at_it.contains(node)).collect();
         if let Some(candidate) = candidates.iter().find(|node| self.is_free(members.account(**node), lane)) {
@@ -404,7 +391,7 @@ impl Transfers {
     fn is_free(&self, account: NodeId, lane: Lane) -> bool {
         let in_lane = || self.running.values().filter(|running| running.lane == lane);
         let from_peer = in_lane().filter(|running| running.account == account).map(|running| running.in_flight).sum();
-        lane.has_room(from_peer, in_lane().map(|running| running.in_flight).sum())
+        Lane::has_room(from_peer, in_lane().map(|running| running.in_flight).sum())
     }
 
     /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches others with it.

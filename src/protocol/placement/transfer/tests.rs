@@ -285,15 +285,15 @@ fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttle
     let (members, mut transfers, rate) = (members(5), Transfers::default(), NonZeroU64::MIN);
     let rates =
         |transfers: &mut Transfers| Vec::from_iter(std::iter::from_fn(|| start(transfers, &members, Instant(0))).map(|fetch| fetch.rate));
-    for (n, holder) in (0..).zip([1, 1, 2, 3, 4, 5]) {
-        assert!(transfers.want_as_repair(missing(n, SMALL + 1), &[node(holder)], rate, Instant(0)));
+    for n in 0..20 {
+        assert!(transfers.want_as_repair(missing(n, SMALL + 1), &[node(1)], rate, Instant(0)));
     }
-    assert_eq!(rates(&mut transfers), [Some(rate); MAX_THROTTLED]);
-    transfers.want(missing(1, SMALL + 1), &[node(1)], None, Instant(0));
-    transfers.want_as_repair(missing(9, SMALL), &[node(1)], rate, Instant(0));
+    assert_eq!(rates(&mut transfers), [Some(rate); 16], "as many bytes are in flight as for uploads");
+    transfers.want(missing(18, SMALL + 1), &[node(1)], None, Instant(0));
+    transfers.want_as_repair(missing(30, SMALL), &[node(1)], rate, Instant(0));
     assert_eq!(rates(&mut transfers), [None, None], "both come from a peer that sends a repair");
 
-    let (running, waiting) = (ContentHash([0; 32]), ContentHash([5; 32]));
+    let (running, waiting) = (ContentHash([0; 32]), ContentHash([19; 32]));
     [running, waiting].into_iter().for_each(|hash| transfers.drop_planned(hash, Instant(0)));
     assert!(transfers.wants(running) && !transfers.wants(waiting));
 }
@@ -304,7 +304,9 @@ fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
     transfers.want_as_repair(payload.clone(), &[1, 2, 3, 4].map(node), NonZeroU64::MIN, Instant(0));
     let running: Vec<_> =
         (0..4).filter_map(|n| start(&mut transfers, &members, Instant(0) + RAMP_UP_INTERVAL * n)).map(|fetch| fetch.transfer).collect();
-    assert_eq!((running.len(), transfers.take_hurried()), (MAX_THROTTLED - 1, vec![]));
+    assert_eq!((running.len(), transfers.take_hurried()), (MAX_HOLDERS, vec![]));
+    transfers.want_as_repair(missing(2, PARALLEL_FROM), &[node(1)], NonZeroU64::MIN, Instant(0));
+    assert!(start(&mut transfers, &members, Instant(0)).is_some());
     transfers.want(payload, &[], None, Instant(0) + RAMP_UP_INTERVAL * 4);
     assert_eq!(transfers.take_hurried(), running);
     transfers.check();

@@ -68,7 +68,7 @@ impl World {
         let running = || host.landings.iter().filter(|(_, landing)| !landing.is_for_pins);
         let others = || running().filter(|(id, other)| **id != fetch.transfer && other.lane == lane).map(|(_, other)| other);
         let from_peer = others().filter(is_same_peer).map(|other| other.in_flight).sum();
-        let fits = running().count() <= MAX_RUNNING && lane.has_room(from_peer, others().map(|other| other.in_flight).sum());
+        let fits = running().count() <= MAX_RUNNING && Lane::has_room(from_peer, others().map(|other| other.in_flight).sum());
         self.checker.require(fits, || format!("n{number} has more bytes in flight than its limits allow"));
     }
 
