@@ -32,7 +32,7 @@ use crate::model::member::MemberState;
 use crate::model::record::Record;
 use crate::model::time::Instant;
 use crate::model::version::{Content, Payload};
-use crate::placement::transfer::SMALL;
+use crate::placement::transfer::{MIN_IN_FLIGHT, SMALL};
 use crate::store::Store;
 use crate::sync::write::new_content;
 use crate::wire::{MAX_PINS, MAX_REQUEST_BYTES, RecordEntry, WriteRequest};
@@ -46,8 +46,11 @@ const LAST_CHANCE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Most clients that wait.
 const MAX_CLIENTS: usize = 4096;
-/// Most large payloads on their way to second nodes: half of what a node sends to its peers at once.
-const MAX_LARGE: usize = 16;
+/// A large payload goes to its second node only while fewer bytes are on their way: half of what a node sends to its
+/// peers at once.
+const MAX_SENDING: u64 = 16 << 20;
+/// A payload counts as at most so many of these bytes, because the node buffers no more of it.
+const MAX_BUFFERED: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -91,7 +94,8 @@ pub(super) struct Origin {
     saving: Option<(u64, Vec<ClientCall>)>,
     /// The clients that need a call to a second node.
     to_ask: Vec<ClientCall>,
-    large: BTreeSet<ClientCall>,
+    /// The clients whose large payloads are on their way, and the bytes that each counts as.
+    large: BTreeMap<ClientCall, u64>,
     /// The clients that wait until that slot is applied.
     decided: VecDeque<(u64, ClientCall, Client, Verdict)>,
     round_trips: RoundTrips,
@@ -185,6 +189,10 @@ impl Origin {
         Ok(Ok(()))
     }
 
+    fn is_crowded(&self) -> bool {
+        self.large.values().sum::<u64>() >= MAX_SENDING
+    }
+
     fn begin_again(&mut self, call: ClientCall) {
         let Some(client) = self.clients.get_mut(&call) else { return };
         client.stage = Stage::Waiting;
@@ -196,7 +204,7 @@ impl Origin {
     fn remove(&mut self, call: ClientCall) -> Option<Client> {
         let client = self.clients.remove(&call)?;
         self.by_request.remove(&(client.request.id, call));
-        self.has_news |= self.large.remove(&call);
+        self.has_news |= self.large.remove(&call).is_some();
         Some(client)
     }
 
@@ -241,11 +249,11 @@ impl Origin {
 
     /// Ends the waits that are over, and begins the requests again that can no longer be judged.
     fn check_clients(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let (now, period, is_crowded) = (cx.now.instant, cx.history.tail().period(), self.large.len() >= MAX_LARGE);
+        let (now, period, is_crowded) = (cx.now.instant, cx.history.tail().period(), self.is_crowded());
         self.has_news = true;
         for call in self.clients.keys().copied().collect::<Vec<_>>() {
             let Some(client) = self.clients.get_mut(&call) else { continue };
-            if client.stage == Stage::Waiting && client.is_large() && is_crowded && !self.large.contains(&call) {
+            if client.stage == Stage::Waiting && client.is_large() && is_crowded && !self.large.contains_key(&call) {
                 client.until = now + TIMEOUT;
             }
             let is_late = self.ends.is_some_and(|ends| ends <= now) || client.until <= now;
@@ -279,6 +287,7 @@ impl Origin {
         let Some(history) = cx.history_id().filter(|_| is_ready(cx)) else { return Ok(()) };
         let (mut flush, mut saving) = (0, Vec::new());
         for call in take(&mut self.waiting) {
+            let has_place = self.large.contains_key(&call) || !self.is_crowded();
             let Some(client) = self.clients.get_mut(&call) else { continue };
             (client.request.period, client.request.seen) = (cx.history.tail().period(), seen(cx, &client.request)?);
             let bytes = client.bytes().map(|payload| (payload.hash, payload.size));
@@ -286,11 +295,13 @@ impl Origin {
             if client.request.weight() + 256 > MAX_REQUEST_BYTES {
                 self.fail(cx, queue, call, Rejection::HistoryTooLong.into());
             } else if let Some((hash, size)) = bytes.filter(|_| !is_bare) {
-                let is_turn = !client.is_large() || self.large.contains(&call) || self.large.len() < MAX_LARGE && self.large.insert(call);
-                if !is_turn || pins.count() >= 2 * MAX_PINS {
+                if client.is_large() && !has_place || pins.count() >= 2 * MAX_PINS {
                     self.waiting.push(call);
                     continue;
                 }
+                // A second node takes no more than 16 calls from a guest.
+                let least = if cx.members.me().is_voting_guest() { MAX_BUFFERED } else { MIN_IN_FLIGHT };
+                self.large.extend(client.is_large().then(|| (call, size.clamp(least, MAX_BUFFERED))));
                 let pin = Pin { hash, request: client.request.id, history, period: client.request.period };
                 flush = flush.max(pins.add_own(pin, (cx.me(), size), cx.now.instant));
                 client.stage = Stage::Saving;
@@ -304,7 +315,7 @@ impl Origin {
     }
 
     fn submit(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue, call: ClientCall, is_bare: bool) {
-        self.has_news |= self.large.remove(&call);
+        self.has_news |= self.large.remove(&call).is_some();
         let Some(client) = self.clients.get_mut(&call) else { return };
         let WriteRequest { id, period, content, .. } = &client.request;
         // The outcome of another attempt may have ended the pins.

@@ -135,7 +135,7 @@ impl Origin {
         states: &[PinState],
     ) {
         let now = cx.now.instant;
-        let is_large = clients.first().is_some_and(|(call, _)| self.large.contains(call));
+        let is_large = clients.first().is_some_and(|(call, _)| self.large.contains_key(call));
         let has_succeeded = states.iter().any(|state| *state == PinState::Held || is_large && *state == PinState::Pending);
         if !is_large || !has_succeeded {
             self.round_trips.note(peer, asked, has_succeeded, now);
