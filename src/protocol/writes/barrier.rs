@@ -8,6 +8,8 @@
 //! 1. Readers share a round of questions only if they came before it began.
 //! 2. A round counts only if the voters are still the same when it ends. Otherwise later writes were decided by others.
 //! 3. If the slot was accepted but stays undecided, the node asks the coordinator to close it.
+//! 4. Rounds overlap, so that a reader does not wait for the round trip of an earlier one too. A round that has its
+//!    answers also serves the readers of the earlier rounds, because they came before it began.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
@@ -30,6 +32,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_READERS: usize = 16_384;
 /// The other voters are asked too if the nearest ones take twice as long as usual, and this much more.
 const LATE: Duration = Duration::from_millis(20);
+/// Most rounds that ask at once. They begin evenly spread over the usual time of one.
+const MAX_ASKING: u32 = 4;
+/// The least time between the beginnings of two rounds that overlap. Between near nodes, readers rather share a round.
+const MIN_GAP: Duration = Duration::from_millis(5);
 /// How often a round repeats its questions, or its request for the slot.
 const REPEAT: Duration = Duration::from_millis(250);
 /// How long a round waits for its slot before it fetches it.
@@ -62,7 +68,10 @@ struct Round {
 #[derive(Debug, Default)]
 struct Lane {
     waiting: VecDeque<Reader>,
-    asking: Option<Round>,
+    /// Rounds that wait for answers, the oldest first.
+    asking: VecDeque<Round>,
+    /// When a further one may begin.
+    overlap_at: Instant,
     /// Rounds that wait for their slot, the oldest first.
     applying: VecDeque<Round>,
 }
@@ -103,7 +112,8 @@ impl Barriers {
         let of_lane = |lane: &Lane| {
             let rounds = lane.asking.iter().chain(lane.applying.front());
             let of_rounds = rounds.flat_map(|round| [Some(round.ask_at), round.readers.front().map(|reader| reader.until)]);
-            of_rounds.chain([lane.waiting.front().map(|reader| reader.until)]).flatten().min()
+            let next_round = (lane.may_overlap() && !lane.waiting.is_empty()).then_some(lane.overlap_at);
+            of_rounds.chain([lane.waiting.front().map(|reader| reader.until), next_round]).flatten().min()
         };
         self.lanes.iter().filter_map(of_lane).min()
     }
@@ -123,12 +133,12 @@ impl Barriers {
         }
         self.readers += 1;
         let Lane { waiting, asking, .. } = &mut self.lanes[lane];
-        asking.as_mut().filter(|_| is_planted(Bug::BarrierJoined)).map_or(waiting, |round| &mut round.readers).push_back(reader);
+        asking.back_mut().filter(|_| is_planted(Bug::BarrierJoined)).map_or(waiting, |round| &mut round.readers).push_back(reader);
     }
 
     pub(super) fn on_answer(&mut self, number: u64, (voter, asked): (NodeId, Instant), slot: Option<u64>, now: Instant) {
         self.round_trips.note(voter, asked, slot.is_some(), now);
-        let Some(round) = self.lanes.iter_mut().filter_map(|lane| lane.asking.as_mut()).find(|round| round.number == number) else {
+        let Some(round) = self.lanes.iter_mut().flat_map(|lane| &mut lane.asking).find(|round| round.number == number) else {
             return;
         };
         match slot {
@@ -167,15 +177,19 @@ impl Barriers {
 }
 
 impl Lane {
+    fn may_overlap(&self) -> bool {
+        (1..MAX_ASKING as usize).contains(&self.asking.len())
+    }
+
     fn begin_again(&mut self) {
-        let earlier = self.applying.drain(..).chain(self.asking.take()).flat_map(|round| round.readers);
+        let earlier = self.applying.drain(..).chain(self.asking.drain(..)).flat_map(|round| round.readers);
         self.waiting = earlier.chain(take(&mut self.waiting)).collect();
     }
 
     /// Lets the readers pass whose slot is applied.
     fn finish(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         let epoch = cx.history.voters().number;
-        if self.applying.front().or(self.asking.as_ref()).is_some_and(|round| round.epoch != epoch) && !is_planted(Bug::BarrierOldEpoch) {
+        if self.applying.front().or(self.asking.front()).is_some_and(|round| round.epoch != epoch) && !is_planted(Bug::BarrierOldEpoch) {
             return self.begin_again();
         }
         let is_current = cx.history.is_complete() && !cx.history.is_superseded();
@@ -202,33 +216,37 @@ impl Lane {
         };
         let why = if cx.history.is_complete() { Unavailable::NoMajority } else { Unavailable::CatchingUp };
         while self.applying.pop_front_if(|round| refuse(cx, &mut round.readers, why)).is_some() {}
-        self.asking.take_if(|round| refuse(cx, &mut round.readers, Unavailable::NoMajority));
+        while self.asking.pop_front_if(|round| refuse(cx, &mut round.readers, Unavailable::NoMajority)).is_some() {}
         refuse(cx, &mut self.waiting, if cx.history_id().is_some() { Unavailable::NoMajority } else { Unavailable::NoHistory });
     }
 
-    /// Begins a round if none is asking, and asks the voters that are due. Returns true when it has all its answers.
+    /// Begins a round if one is due, and asks the voters that are due. Returns true when a round has all its answers.
     fn ask(&mut self, cx: &mut Context<'_, impl Store>, needed: usize, rounds: &mut u64, round_trips: &RoundTrips) -> bool {
         let Some(history) = cx.history_id() else {
             self.begin_again();
             return false;
         };
-        if self.asking.is_none() && !self.waiting.is_empty() {
+        if !self.waiting.is_empty() && (self.asking.is_empty() || self.may_overlap() && self.overlap_at <= cx.now.instant) {
             *rounds += 1;
             cx.counters.barriers += 1;
-            self.asking = Some(Round::new(*rounds, take(&mut self.waiting), cx));
+            self.asking.push_back(Round::new(*rounds, take(&mut self.waiting), cx));
         }
-        let Some(round) = &mut self.asking else { return false };
         let counts_itself = cx.history.voters().voters.contains(&cx.me()) || is_planted(Bug::LearnerCountsItself);
-        if let Some(slot) = cx.history.last_vote().filter(|_| counts_itself && !round.answered.contains(&cx.me())) {
-            round.count(cx.me(), slot);
+        if let Some(slot) = cx.history.last_vote().filter(|_| counts_itself) {
+            let me = cx.me();
+            self.asking.iter_mut().filter(|round| !round.answered.contains(&me)).for_each(|round| round.count(me, slot));
         }
-        if round.answered.len() >= needed {
-            round.ask_at = cx.now.instant + SLOT_TIMEOUT;
-            self.applying.extend(self.asking.take());
+        if let Some(answered) = self.asking.iter().position(|round| round.answered.len() >= needed) {
+            let ended = self.asking.drain(..=answered).reduce(|earlier, later| later.serving(earlier));
+            self.applying.extend(ended.map(|round| Round { ask_at: cx.now.instant + SLOT_TIMEOUT, ..round }));
             return true;
         }
-        if round.ask_at <= cx.now.instant {
-            round.ask(cx, history, needed, round_trips);
+        let now = cx.now.instant;
+        for round in self.asking.iter_mut().filter(|round| round.ask_at <= now) {
+            let usual = round.ask(cx, history, needed, round_trips);
+            if round.tries == 1 {
+                self.overlap_at = now + (usual / MAX_ASKING).clamp(MIN_GAP, REPEAT);
+            }
         }
         false
     }
@@ -241,25 +259,33 @@ impl Round {
         Self { number, readers, epoch, early_versions, slot, answered: BTreeSet::new(), tries: 0, ask_at: cx.now.instant }
     }
 
+    /// Takes over the readers of an earlier round.
+    fn serving(mut self, mut earlier: Self) -> Self {
+        earlier.readers.append(&mut self.readers);
+        Self { readers: earlier.readers, ..self }
+    }
+
     fn count(&mut self, voter: NodeId, slot: u64) {
         self.answered.insert(voter);
         self.slot = self.slot.max((slot, Some(voter)));
     }
 
-    /// Asks the nearest voters the first time, and then all that have not answered.
-    fn ask(&mut self, cx: &mut Context<'_, impl Store>, history: uuid::Uuid, needed: usize, round_trips: &RoundTrips) {
+    /// Asks the nearest voters the first time, and then all that have not answered. Returns how long the slowest of
+    /// them usually takes.
+    fn ask(&mut self, cx: &mut Context<'_, impl Store>, history: uuid::Uuid, needed: usize, round_trips: &RoundTrips) -> Duration {
         let mut voters = cx.history.voters().others(cx.me());
         voters.retain(|voter| !self.answered.contains(voter) && cx.members.speaks_for_history(*voter));
-        let mut timeout = REPEAT;
         if self.tries == 0 {
             voters
                 .sort_by_key(|id| (!cx.members.is_probed(*id), round_trips.has_failed(*id), !cx.members.trusts(*id), round_trips.of(*id)));
             voters.truncate(needed - self.answered.len());
-            timeout = voters.iter().map(|voter| round_trips.of(*voter) * 2 + LATE).max().unwrap_or(LATE).min(REPEAT);
         }
+        let usual = voters.iter().map(|voter| round_trips.of(*voter)).max().unwrap_or_default();
+        let timeout = if self.tries == 0 { REPEAT.min(usual * 2 + LATE) } else { REPEAT };
         for voter in voters {
             cx.call(voter, Request::Barrier(LastVoteRequest { history }), WritePurpose::Barrier(self.number, cx.now.instant));
         }
         (self.tries, self.ask_at) = (self.tries + 1, cx.now.instant + timeout);
+        usual
     }
 }
