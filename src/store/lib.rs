@@ -114,8 +114,7 @@ pub use writer::Writer;
 use writer::queue::{PayloadRow, Queue, Request};
 pub use writer::queue::{Reply, Room};
 
-/// Largest payload kept inside the database, in bytes. Larger ones are files. The database rounds the size of key,
-/// value and 8 bytes up to the next power of two, so this limit is just below one.
+/// Largest payload kept inside the database, in bytes. Larger ones are files.
 pub const INLINE_MAX: usize = 65_472;
 // Peers ask in batches for exactly the payloads that are kept inside the database.
 const _: () = assert!(INLINE_MAX as u64 == gossip_cdn_protocol::placement::transfer::SMALL);

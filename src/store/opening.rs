@@ -44,7 +44,7 @@ use super::payloads::presence;
 use super::payloads::verified::Verified;
 use super::space::SpaceState;
 use super::tables::rows::{self, Checked};
-use super::tables::{self, KeyBytes, retained};
+use super::tables::{self, KeyBytes};
 use super::view::memtable::Memtable;
 use super::view::{Memtables, View, read_rows};
 use super::writer::committer::{Committer, unlink};
@@ -226,7 +226,8 @@ fn find(folder: &Folder, db: &redb::Database, options: &Options, hasher: &ItemHa
         bytes = 0;
     }
     tables::require_all(&db.begin_read()?)?;
-    retained::make_if_missing(db)?;
+    tables::add_missing(db, tables::RETAINED_VERSIONS)?;
+    tables::add_missing(db, tables::SLICES)?;
     let recent = Memtables::of(rows, journal.sequence());
     let view = || recent.view(|| Ok(db.begin_read()?));
     let checked = rows::check(view, hasher)?;
@@ -416,10 +417,10 @@ mod tests {
         assert_eq!(snapshot(dir.path()), before);
 
         let format_file = dir.path().join("store.json");
-        std::fs::write(&format_file, r#"{"format": 10, "whatever": []}"#).unwrap();
+        std::fs::write(&format_file, r#"{"format": 11, "whatever": []}"#).unwrap();
         let before = snapshot(dir.path());
         let newer = refused(dir.path(), options());
-        assert!(matches!(newer, OpenError::NewerFormat { found: 10, ours: 9, .. }), "{newer}");
+        assert!(matches!(newer, OpenError::NewerFormat { found: 11, ours: 10, .. }), "{newer}");
         assert_eq!(snapshot(dir.path()), before);
 
         std::fs::write(&format_file, r#"{"format": 7, "cluster": "test"}"#).unwrap();

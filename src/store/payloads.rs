@@ -253,9 +253,9 @@ enum PayloadPlace {
 }
 
 fn look(view: &View, hash: ContentHash) -> Result<Option<PayloadPlace>, Error> {
-    // Look for small payloads first: they need only this look-up.
-    if let Some(row) = view.get(tables::INLINE, &hash.0)? {
-        return Ok(Some(PayloadPlace::Inline(row.into_bytes())));
+    // Look for small payloads first: they need no other look-up.
+    if let Some(bytes) = tables::inline::get(view, hash)? {
+        return Ok(Some(PayloadPlace::Inline(bytes)));
     }
     Ok(view.get(tables::PAYLOADS, &hash.0)?.map(|row| PayloadPlace::File(row.value())))
 }

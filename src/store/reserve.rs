@@ -31,7 +31,7 @@ const NEAR: u64 = 64 << 20;
 /// until a later commit.
 const GROWTH: u64 = 10;
 
-/// The same for one byte of a small payload. The database rounds its size up to a power of two.
+/// The same for one byte of a small payload. Short ones share pages, which may be half empty.
 const PAYLOAD_GROWTH: u64 = 2;
 
 /// The headroom on a disk of that size: 5 %, but at least twice what the tail of the log takes, and at most what about

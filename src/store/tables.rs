@@ -7,6 +7,7 @@
 pub(super) mod digest;
 pub(super) mod encoding;
 pub(super) mod indexes;
+pub(super) mod inline;
 pub(super) mod retained;
 pub(super) mod rows;
 
@@ -14,9 +15,10 @@ use bytes::Bytes;
 use gossip_cdn_protocol::history::outcome::{Pin, RequestId};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
-use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
+use redb::{Durability, Error, Key, ReadTransaction, ReadableDatabase as _, TableDefinition, TableError, Value, WriteTransaction};
 use uuid::Uuid;
 
+use crate::opening;
 use crate::remote::ObjectName;
 use crate::view::View;
 
@@ -61,10 +63,10 @@ macro_rules! tables {
             Ok(())
         }
 
-        /// Fails if a table is missing. An empty replacement would hide that its rows are lost. Only the two tables
-        /// that older folders lack may be missing: [`BUCKET_USAGE`] is rebuilt, and [`RETAINED_VERSIONS`] may be empty.
+        /// Fails if a table is missing. An empty replacement would hide that its rows are lost. Only the tables
+        /// that older folders lack may be missing: [`BUCKET_USAGE`] is rebuilt, and [`add_missing`] creates the others.
         pub(super) fn require_all(transaction: &ReadTransaction) -> Result<(), Error> {
-            $(if ![BUCKET_USAGE.number, RETAINED_VERSIONS.number].contains(&$name.number) {
+            $(if ![BUCKET_USAGE.number, RETAINED_VERSIONS.number, SLICES.number].contains(&$name.number) {
                 transaction.open_table($name.definition)?;
             })*
             Ok(())
@@ -105,7 +107,7 @@ tables! {
     /// The payloads that are here, by hash, with their size. Payloads of up to [`super::INLINE_MAX`] bytes are in
     /// [`INLINE`], larger ones in files.
     6 PAYLOADS: &[u8; 32] => u64, "payloads_v1";
-    /// Bytes of small payloads.
+    /// The last bytes of each small payload, after its [`SLICES`]: see [`inline`].
     7 INLINE: &[u8; 32] => &[u8], "inline_v1";
     /// Hash and record key of every claim on a payload. True if a live version names it, false if it is only retained.
     8 OWNERS: &[u8; 56] => bool, "owners_v1";
@@ -159,6 +161,16 @@ tables! {
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
     /// The covered version of each payload in [`RETAINED`], by record key and hash: see [`retained`].
     32 RETAINED_VERSIONS: &[u8; 56] => &[u8], "retained_versions_v1";
+    /// The first bytes of small payloads, by hash and number: see [`inline`].
+    33 SLICES: &[u8; 33] => &[u8], "slices_v1";
+}
+
+/// Creates a table in a folder that is older than it.
+pub(super) fn add_missing<K: Key, V: Value>(database: &redb::Database, table: StoreTable<K, V>) -> Result<(), Error> {
+    if !matches!(database.begin_read()?.open_table(table.definition), Err(TableError::TableDoesNotExist(_))) {
+        return Ok(());
+    }
+    opening::change(database, Durability::Immediate, |transaction| Ok(transaction.open_table(table.definition).map(drop)?))
 }
 
 fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {

@@ -16,8 +16,14 @@ use crate::view::View;
 use crate::{INLINE_MAX, Identity, Pin, Store, Usage, reading, tables};
 
 /// The tables that a dump leaves out: the small payloads, and the state of the remote tier.
-const OMITTED_TABLES: [u8; 5] =
-    [tables::INLINE.number, tables::UNSENT.number, tables::OFFLOADED.number, tables::SPARE.number, tables::DOOMED.number];
+const OMITTED_TABLES: [u8; 6] = [
+    tables::INLINE.number,
+    tables::SLICES.number,
+    tables::UNSENT.number,
+    tables::OFFLOADED.number,
+    tables::SPARE.number,
+    tables::DOOMED.number,
+];
 /// The single values that belong to one identity or one journal. The usage is written separately.
 const OMITTED_VALUES: [&str; 5] = [tables::SECRET, tables::INCARNATION, tables::JOURNAL_KEY, tables::JOURNALED, tables::USAGE];
 
@@ -81,7 +87,7 @@ fn is_claimed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool,
 
 impl Snapshot {
     /// The format of the dump.
-    pub const FORMAT: u32 = crate::folder::FORMAT;
+    pub const FORMAT: u32 = 9;
 
     /// The node whose store it shows.
     pub fn node(&self) -> NodeId {
@@ -95,8 +101,7 @@ impl Snapshot {
 
     /// The bytes of a small payload; `None` if it was not here, is a file, or is corrupt.
     pub fn small_payload(&self, hash: ContentHash) -> Result<Option<Bytes>, StoreError> {
-        let row = reading(|| self.view.get(tables::INLINE, &hash.0))?;
-        Ok(row.map(|row| row.into_bytes()).filter(|bytes| ContentHash::of(bytes) == hash))
+        Ok(reading(|| tables::inline::get(&self.view, hash))?.filter(|bytes| ContentHash::of(bytes) == hash))
     }
 
     /// Writes the dump. Blocks.

@@ -210,7 +210,7 @@ fn freed_earlier(shared: &Shared) -> Result<u64, Error> {
     let usage = shared.usage.lock().clone();
     let mut used = (usage.live_blobs + usage.tombstones) * RECORD;
     for row in shared.view()?.range(tables::PAYLOADS, ..)? {
-        used += Some(row?.1.value()).filter(|size| *size <= INLINE_MAX as u64).map_or(0, u64::next_power_of_two);
+        used += Some(row?.1.value()).filter(|size| *size <= INLINE_MAX as u64).map_or(0, |size| size + size.min(RECORD));
     }
     Ok(on_disk(shared)?.saturating_sub(used))
 }
@@ -325,7 +325,7 @@ mod tests {
         let mut trim = pin!(trimmer.trim());
         assert!(tokio::time::timeout(Duration::from_millis(500), &mut trim).await.is_err(), "it waits for the reader");
         for bytes in (0..100).map(|seed| noise(SIZE, seed)) {
-            assert!(view.get(tables::INLINE, &ContentHash::of(&bytes).0).unwrap().unwrap().value() == bytes);
+            assert!(tables::inline::get(&view, ContentHash::of(&bytes)).unwrap().unwrap() == bytes);
         }
         // These take pages that are free in the commit that was checked.
         for n in 100..110 {

@@ -7,10 +7,9 @@
 //! 2. A row that is missing or corrupt only means that its version is not found.
 
 use gossip_cdn_protocol::{BlobId, ContentHash, StoreError, Version};
-use redb::{Durability, Error, ReadableDatabase as _, TableError};
 
 use crate::tables::{self, KeyBytes, encoding};
-use crate::{Store, opening, reading};
+use crate::{Store, reading};
 
 /// The key of a row.
 pub(crate) fn key_of(record: &KeyBytes, hash: ContentHash) -> [u8; 56] {
@@ -27,15 +26,6 @@ pub(crate) fn row_of(version: &Version) -> Vec<u8> {
 fn version_of(row: &[u8]) -> Option<Version> {
     let (_, encoded) = row.split_first_chunk().filter(|(checksum, encoded)| **checksum == ContentHash::of(encoded).tag())?;
     encoding::Rest(encoded).version().ok()
-}
-
-/// Creates the table in a folder that is older than it.
-pub(crate) fn make_if_missing(database: &redb::Database) -> Result<(), Error> {
-    let table = tables::RETAINED_VERSIONS.definition;
-    if !matches!(database.begin_read()?.open_table(table), Err(TableError::TableDoesNotExist(_))) {
-        return Ok(());
-    }
-    opening::change(database, Durability::Immediate, |transaction| Ok(transaction.open_table(table).map(drop)?))
 }
 
 impl Store {

@@ -38,7 +38,7 @@ use crate::folder::Folder;
 use crate::history::Changing;
 use crate::payloads::damage::Evidence;
 use crate::payloads::pins::Pins;
-use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes, retained};
+use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes, inline, retained};
 use crate::view::Changes;
 use crate::{INLINE_MAX, Identity, Usage};
 
@@ -329,14 +329,16 @@ impl<'pins> Batch<'pins> {
     }
 
     /// Adds a payload whose bytes are here.
-    pub(crate) fn payload(&mut self, hash: ContentHash, size: u64, inline: Option<&Bytes>) -> Result<(), Error> {
+    pub(crate) fn payload(&mut self, hash: ContentHash, size: u64, small: Option<&Bytes>) -> Result<(), Error> {
         self.candidates.insert(hash);
         self.outcome.resolved.push(hash);
         let is_here = self.is_here(hash)?;
-        if let Some(bytes) = inline {
-            let same = is_here && self.rows.get(tables::INLINE, &hash.0)?.is_some_and(|row| row.value() == bytes);
-            if !same {
-                self.rows.insert_bytes(tables::INLINE, &hash.0, bytes.clone());
+        if let Some(bytes) = small {
+            if !is_here || inline::get(&self.rows, hash)?.as_ref() != Some(bytes) {
+                if is_here {
+                    inline::remove(&mut self.rows, hash)?;
+                }
+                inline::insert(&mut self.rows, hash, bytes.clone());
                 self.outcome.inline_added += size;
             }
         } else {
@@ -365,7 +367,7 @@ impl<'pins> Batch<'pins> {
     pub(crate) fn damaged(&mut self, hash: ContentHash, evidence: &Evidence, folder: &Folder) -> Result<(), Error> {
         let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else { return Ok(()) };
         let still = match evidence {
-            Evidence::Inline => self.rows.get(tables::INLINE, &hash.0)?.is_none_or(|row| ContentHash::of(row.value()) != hash),
+            Evidence::Inline => inline::get(&self.rows, hash)?.is_none_or(|bytes| ContentHash::of(&bytes) != hash),
             Evidence::Object(name) => self.size_if_named(tables::OFFLOADED, *name)?.is_some(),
             Evidence::File(_) | Evidence::NoFile => {
                 !self.rows.has(tables::INLINE, &hash.0)? && evidence.holds(&folder.payload(hash)).map_err(Error::Io)?
@@ -415,7 +417,7 @@ impl<'pins> Batch<'pins> {
     /// Removes the rows of a payload.
     fn remove_payload(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         self.rows.remove(tables::PAYLOADS, &hash.0);
-        self.rows.remove(tables::INLINE, &hash.0);
+        inline::remove(&mut self.rows, hash)?;
         self.outcome.inline_removed += if size <= INLINE_MAX as u64 { size } else { 0 };
         self.rows.remove(tables::UNOWNED, &hash.0);
         self.outcome.usage.payloads = self.outcome.usage.payloads.saturating_sub(1);
