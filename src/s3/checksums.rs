@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use crc_fast::CrcAlgorithm;
 use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_server::pool::Permit;
 use gossip_cdn_service::Error;
@@ -72,6 +73,20 @@ impl Algorithm {
         };
         let kind = supported.iter().copied().find(|kind| requested.is_none_or(|requested| requested.eq_ignore_ascii_case(kind)));
         kind.ok_or_else(|| api_error!(InvalidRequest, "With this algorithm, the checksum type must be {}.", supported.join(" or ")))
+    }
+
+    /// The checksum of several parts together in base64, from the checksum and the length of each. `None` unless it is
+    /// a CRC.
+    pub(super) fn combine(self, parts: &[(Vec<u8>, u64)]) -> Option<String> {
+        let (crc, width) = match self {
+            Self::Crc32 => (CrcAlgorithm::Crc32IsoHdlc, 4),
+            Self::Crc32c => (CrcAlgorithm::Crc32Iscsi, 4),
+            Self::Crc64 => (CrcAlgorithm::Crc64Nvme, 8),
+            Self::Sha1 | Self::Sha256 => return None,
+        };
+        let number = |sum: &[u8]| sum.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+        let sum = parts.iter().fold(0, |before, (sum, length)| crc_fast::checksum_combine(crc, before, number(sum), *length));
+        Some(STANDARD.encode(&sum.to_be_bytes()[8 - width..]))
     }
 
     /// The algorithm of the checksum among those facts.
@@ -209,5 +224,24 @@ pub(super) fn cut(error: StdError) -> ApiError {
         why if why.contains(NO_MEMORY) => api_error!(SlowDown, "The upload was aborted, because {NO_MEMORY}. Try again later."),
         why if why.contains("timed out") => api_error!(RequestTimeout, "The body arrived too slowly; nothing was written."),
         why => api_error!(IncompleteBody, "The request body could not be read completely ({why}); nothing was written."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_crcs_of_parts_combine_to_that_of_their_bytes() {
+        let parts: [&[u8]; 4] = [b"the first part", &[7; 10_000], b"x", b""];
+        for algorithm in [Algorithm::Crc32, Algorithm::Crc32c, Algorithm::Crc64] {
+            let sum = |bytes: &[u8]| {
+                let mut checksummer = Checksummer::new(Some(algorithm));
+                checksummer.update(bytes);
+                checksummer.finish().unwrap().1
+            };
+            let sums = parts.map(|part| (STANDARD.decode(sum(part)).unwrap(), part.len() as u64));
+            assert_eq!(algorithm.combine(&sums), Some(sum(&parts.concat())), "{algorithm:?}");
+        }
     }
 }

@@ -1,26 +1,25 @@
-//! Implements CompleteMultipartUpload: validates the list of parts, concatenates them, and computes the checksums.
+//! Implements CompleteMultipartUpload: validates the list of parts, computes the checksums, and makes the payload.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::model::object::TAG;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Blobs};
 use gossip_cdn_service::multipart::{Completed, MAX_PARTS, UploadId, upload_error};
-use gossip_cdn_store::{Multipart, Plan, StoredPart};
+use gossip_cdn_store::{MIN_PART, Multipart, Plan, StoredPart};
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::{S3Response, dto};
 use tokio::sync::OwnedMutexGuard;
+use tokio::task::spawn_blocking;
 
 use super::checksums::{Algorithm, COMPOSITE, Checksummer, FULL, KIND, hex, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
 use super::write::noted_tag;
 use super::{Answer, Call, layout};
-
-/// Fewest bytes of a part that is not the last, as in S3.
-const MIN_PART: u64 = 5 << 20;
 
 pub(super) async fn complete_multipart_upload(
     call: &Call,
@@ -98,18 +97,20 @@ fn has_checksums(part: &StoredPart, named: &dto::CompletedPart) -> bool {
 /// Makes one payload of the parts. The checksum in the plan is the expected one, or empty.
 async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart>, author: Principal) -> Result<Arrived, Error> {
     let Plan { mut object, media_type, .. } = plan;
-    let algorithm = Algorithm::among(&object.system_metadata);
-    let composite = algorithm.filter(|_| object.system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE));
-    let mut checksummer = Checksummer::new(algorithm.filter(|_| composite.is_none()));
-    let bytes = stream::iter(0..parts.len()).flat_map(|at| upload.read_part(&parts[at])).map_err(upload_error);
-    let stored = blobs.receive(bytes.inspect_ok(|chunk| checksummer.update(chunk)).boxed()).await?;
-    if let Some((name, sum)) = composite.map_or_else(|| Ok(checksummer.finish()), |algorithm| sum_of_sums(algorithm, &parts))? {
+    if let Some(algorithm) = Algorithm::among(&object.system_metadata) {
+        let is_composite = object.system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE);
+        let sum = if is_composite { sum_of_sums(algorithm, &parts)? } else { sum_of_bytes(algorithm, &upload, &parts).await? };
+        let (name, sum) = sum.ok_or_else(|| Error::internal("a checksum has no value"))?;
         let expected = object.system_metadata.insert(name.clone(), sum.clone()).unwrap_or_default();
         // Some clients leave out the number of parts.
         if !expected.is_empty() && expected.split('-').next() != sum.split('-').next() {
             return Err(Error::Digest(name));
         }
     }
+    let stored = match upload.assemble(parts.clone()).await.map_err(upload_error)? {
+        Some(stored) => stored,
+        None => blobs.receive(bytes_of(&upload, &parts)).await?,
+    };
     let mut md5 = Md5::new();
     parts
         .iter()
@@ -120,16 +121,34 @@ async fn join(blobs: Blobs, upload: Multipart, plan: Plan, parts: Vec<StoredPart
     Ok(Arrived::of_object(stored, media_type, object, author))
 }
 
+fn bytes_of<'a>(upload: &'a Multipart, parts: &'a [StoredPart]) -> impl Stream<Item = Result<Bytes, Error>> + Unpin + 'a {
+    stream::iter(0..parts.len()).flat_map(|at| upload.read_part(&parts[at])).map_err(upload_error).boxed()
+}
+
+/// The checksum of all bytes, with the name of its header. It reads the parts only if theirs do not determine it.
+async fn sum_of_bytes(algorithm: Algorithm, upload: &Multipart, parts: &[StoredPart]) -> Result<Option<(String, String)>, Error> {
+    let sums: Option<Vec<_>> = parts.iter().map(|part| Some((sum_of(algorithm, part)?, part.size))).collect();
+    if let Some(sum) = spawn_blocking(move || algorithm.combine(&sums?)).await.map_err(Error::internal)? {
+        return Ok(Some((algorithm.header().to_owned(), sum)));
+    }
+    let (mut checksummer, mut bytes) = (Checksummer::new(Some(algorithm)), bytes_of(upload, parts));
+    while let Some(chunk) = bytes.try_next().await? {
+        checksummer.update(&chunk);
+    }
+    Ok(checksummer.finish())
+}
+
+/// The checksum of a part, if it was uploaded with that algorithm.
+fn sum_of(algorithm: Algorithm, part: &StoredPart) -> Option<Vec<u8>> {
+    STANDARD.decode(part.system_metadata.get(algorithm.header())?).ok()
+}
+
 /// The composite checksum, with the name of its header.
 fn sum_of_sums(algorithm: Algorithm, parts: &[StoredPart]) -> Result<Option<(String, String)>, Error> {
     let mut checksummer = Checksummer::new(Some(algorithm));
     for part in parts {
-        let sum = part.system_metadata.get(algorithm.header()).and_then(|sum| STANDARD.decode(sum).ok());
-        checksummer.update(
-            &sum.ok_or_else(|| {
-                Error::Part(format!("Part {} uses a different checksum algorithm than the multipart upload.", part.number))
-            })?,
-        );
+        let other = || Error::Part(format!("Part {} uses a different checksum algorithm than the multipart upload.", part.number));
+        checksummer.update(&sum_of(algorithm, part).ok_or_else(other)?);
     }
     Ok(checksummer.finish().map(|(name, sum)| (name, format!("{sum}-{}", parts.len()))))
 }

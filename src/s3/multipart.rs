@@ -46,12 +46,12 @@ async fn put_part(
     let number = number.ok_or_else(|| api_error!(InvalidArgument, "Part numbers must be between 1 and {MAX_PARTS}."))?;
     let (service, author) = (&call.service, call.principal());
     let mut meter = service.blobs.quotas.meter(&author, intake.announced, || Some(Demand::of_part(bucket, upload.id, number, 0))).await?;
-    let mut part = upload.write_part().await.map_err(upload_error)?;
+    let mut part = upload.write_part(number, intake.announced).await.map_err(upload_error)?;
     while let Some(chunk) = chunks.next().await {
         part = part.write(&meter.take(intake.take(chunk)?)?).await.map_err(upload_error)?;
     }
     let system_metadata = intake.finish()?;
-    service.multipart.add_part(&author, (bucket, upload.id, number), part, call.now(), system_metadata.clone()).await?;
+    service.multipart.add_part(&author, (bucket, upload.id), part, call.now(), system_metadata.clone()).await?;
     Ok(system_metadata)
 }
 

@@ -173,12 +173,12 @@ impl MultipartUploads {
     pub async fn add_part(
         &self,
         author: &Principal,
-        (bucket, upload, number): (&str, Uuid, u16),
+        (bucket, upload): (&str, Uuid),
         part: Box<PartWriter>,
         written: WallTime,
         metadata: Metadata,
     ) -> Result<(), Error> {
-        self.within_quotas(author, Demand::of_part(bucket, upload, number, part.size()), part.finish(number, written, metadata)).await
+        self.within_quotas(author, Demand::of_part(bucket, upload, part.number(), part.size()), part.finish(written, metadata)).await
     }
 
     /// Runs a write if the quotas allow it. The space stays reserved until it ends, even if the client disconnects.

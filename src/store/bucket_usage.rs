@@ -176,7 +176,8 @@ pub(crate) fn count_if_missing(database: &redb::Database, view: &View) -> Result
 /// The costs of the unfinished multipart uploads at this node.
 #[derive(Default)]
 pub(crate) struct Unfinished {
-    /// The bucket of each upload, and the cost of each part by its number. Number 0 stands for the upload's plan.
+    /// The bucket of each upload, and the cost of each part by its number. Number 0 stands for the upload's plan
+    /// and for the file that its parts share.
     uploads: BTreeMap<Uuid, (String, BTreeMap<u16, u64>)>,
     /// The sum of these costs for each bucket that has any.
     buckets: BTreeMap<String, u64>,
@@ -196,6 +197,12 @@ impl Unfinished {
         let Some((bucket, costs)) = self.uploads.get_mut(&id) else { return };
         let total = self.buckets.remove(bucket.as_str()).unwrap_or(0) + cost - costs.insert(number, cost).unwrap_or(0);
         self.buckets.extend((total > 0).then(|| (bucket.clone(), total)));
+    }
+
+    /// Counts more bytes in the file that the parts of an upload share. They stay there if their part is replaced.
+    pub(crate) fn add_shared(&mut self, id: Uuid, bytes: u64) {
+        let before = self.uploads.get(&id).and_then(|(_, costs)| costs.get(&0)).copied().unwrap_or(0);
+        self.set(id, 0, before + bytes);
     }
 
     /// Stops counting the plan and the present parts of an upload.
@@ -330,8 +337,8 @@ mod tests {
         let (object, incarnation) = (Object::new("app", "a"), Default::default());
         upload.begin(Plan { object, media_type: "text/plain".into(), begun, charged_to: None, incarnation }).await.unwrap();
         for (number, size) in [(1, 100), (2, 20), (1, 3)] {
-            let part = upload.write_part().await.unwrap().write(&vec![0; size]).await.unwrap();
-            part.finish(number, begun, BTreeMap::new()).await.unwrap();
+            let part = upload.write_part(number, None).await.unwrap().write(&vec![0; size]).await.unwrap();
+            part.finish(begun, BTreeMap::new()).await.unwrap();
         }
         for store in [&fixture.store, &fixture.after_a_crash().store] {
             assert_eq!(["app", "other"].map(|bucket| store.unfinished_bytes(bucket)), [EMPTY + 2 * RECORD_OVERHEAD + 23, 0]);

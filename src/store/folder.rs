@@ -255,7 +255,7 @@ impl Folder {
 
     /// Removes a folder of it, durably. The folder goes to `tmp/` first, so that no late part can arrive in it.
     pub(super) fn remove_upload(&self, dir: &Path) -> io::Result<()> {
-        let gone = self.dir.join("tmp").join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
+        let gone = self.free_temporary();
         fs::rename(dir, &gone)?;
         sync_dir(&self.uploads())?;
         fs::remove_dir_all(gone)
@@ -263,9 +263,20 @@ impl Folder {
 
     /// A new file in `tmp/`.
     pub(super) fn temporary(&self) -> io::Result<TempFile> {
-        let path = self.dir.join("tmp").join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
+        let path = self.free_temporary();
         let file = Arc::new(OpenOptions::new().read(true).write(true).create_new(true).open(&path)?);
         Ok(TempFile { path, file, stays: AtomicBool::new(false) })
+    }
+
+    /// A second name in `tmp/` for the file at `original`.
+    pub(super) fn link(&self, original: &Path) -> io::Result<TempFile> {
+        let (file, path) = (Arc::new(OpenOptions::new().write(true).open(original)?), self.free_temporary());
+        fs::hard_link(original, &path)?;
+        Ok(TempFile { path, file, stays: AtomicBool::new(false) })
+    }
+
+    fn free_temporary(&self) -> PathBuf {
+        self.dir.join("tmp").join(self.next.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
     /// New files in `partial/` for a payload and its tree. They outlive a crash and a drop, until they are discarded.
@@ -476,6 +487,18 @@ pub(super) fn make_dir(path: &Path) -> io::Result<()> {
     make_dir(parent)?;
     DirBuilder::new().mode(0o700).create(path)?;
     sync_dir(parent)
+}
+
+/// Frees a range of a file, which then reads as zeros.
+#[cfg(target_os = "linux")]
+pub(super) fn punch_hole(file: &File, offset: u64, length: u64) -> io::Result<()> {
+    use rustix::fs::{FallocateFlags, fallocate};
+    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn punch_hole(_: &File, _: u64, _: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 fn sync_dir(path: &Path) -> io::Result<()> {

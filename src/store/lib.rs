@@ -90,7 +90,7 @@ use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
 pub use list::{ListError, ListPage, ListQuery, Order, Which};
-pub use multipart::{ChargedKey, Multipart, PartWriter, Plan, StoredPart};
+pub use multipart::{ChargedKey, MIN_PART, Multipart, PartWriter, Plan, StoredPart};
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 use parking_lot::Mutex;
 pub use payloads::damage::DamageCounts;
@@ -279,6 +279,8 @@ struct Shared {
     opened: tokio::time::Instant,
     usage: Mutex<Usage>,
     unfinished: Mutex<Unfinished>,
+    /// For the unfinished multipart uploads that began since the start.
+    assemblies: Mutex<BTreeMap<uuid::Uuid, Arc<multipart::Assembly>>>,
     /// Commits since the start.
     commits: AtomicU64,
     identity: Mutex<Identity>,

@@ -3,20 +3,25 @@
 //! ```text
 //! DIR/uploads/<id>/plan      the bucket, key and headers of the future object, as JSON
 //! DIR/uploads/<id>/<number>  the bytes of a part, then its metadata as JSON, then the length of that JSON (8)
+//! DIR/uploads/<id>/shared    the bytes of the parts whose place in the object could be predicted ([`assembly`])
+//! DIR/uploads/<id>/tree      the Merkle tree of that file
 //! ```
 //!
-//! 1. Each part is one file, which is renamed into place after fsync. After a crash, a part is either complete or
-//!    absent.
+//! 1. Each part has one file, which is renamed into place after it and the part's bytes were synced. After a crash, a
+//!    part is either complete or absent.
 //! 2. Parts are not replicated. Other nodes learn only about the completed object.
 //! 3. Reading a part verifies its hash, and ends with an error if the part is corrupt.
 //! 4. Parts count for the node's space, except while they are joined. Otherwise no upload could be larger than half of
 //!    the space.
 
+mod assembly;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -25,15 +30,20 @@ use gossip_cdn_protocol::{ContentHash, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub(super) use self::assembly::Assembly;
+use self::assembly::Slot;
 use super::bucket_usage::{RECORD_OVERHEAD, Unfinished, record_cost};
 use super::folder::{TempFile, make_dir};
-use super::{Booking, Store};
+use super::{Booking, Store, Stored};
 
+/// Fewest bytes of a part that is not the last, as in S3.
+pub const MIN_PART: u64 = 5 << 20;
 /// Bytes that are written or read at once. Clients send some ten parts of each upload at the same time.
 const BLOCK: usize = 256 << 10;
 /// Longest description of a part, in bytes. It has two hashes and a checksum.
 const MAX_DESCRIPTION: usize = 4 << 10;
 const PLAN: &str = "plan";
+const SHARED: &str = "shared";
 
 /// What a multipart upload will become.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -74,6 +84,9 @@ pub struct StoredPart {
     #[serde(rename = "facts")]
     pub system_metadata: BTreeMap<String, String>,
     hash: ContentHash,
+    /// Where its bytes begin in the shared file; `None` if they are in its own file.
+    #[serde(default)]
+    offset: Option<u64>,
 }
 
 /// The folder of one upload. Methods fail with [`io::ErrorKind::NotFound`] if the upload or the part is not there.
@@ -87,12 +100,24 @@ pub struct Multipart {
 /// A part that is arriving. It leaves nothing if it is dropped.
 pub struct PartWriter {
     upload: Multipart,
+    number: u16,
     file: TempFile,
+    /// Takes the bytes in place of `file`.
+    slot: Option<Slot>,
     /// Has seen the bytes in the file.
     hasher: blake3::Hasher,
     /// The bytes after those, at most a block.
     collected: Vec<u8>,
     booking: Booking,
+}
+
+/// Reads the bytes of a part, and verifies them.
+struct PartReader {
+    file: File,
+    offset: u64,
+    size: u64,
+    hash: ContentHash,
+    hasher: Box<blake3::Hasher>,
 }
 
 /// Exempts the parts of an upload from the node's space, until it is dropped.
@@ -135,6 +160,7 @@ impl Multipart {
             make_dir(&dir)?;
             file.keep(&dir, PLAN)?;
             store.shared.unfinished.lock().begin(id, plan.object.bucket.clone(), plan.cost());
+            store.shared.assemblies.lock().insert(id, Arc::new(Assembly::new(dir)));
             Ok(())
         })
         .await
@@ -152,12 +178,16 @@ impl Multipart {
         blocking(move || dir.metadata()?.modified()).await
     }
 
-    /// Begins a part.
-    pub async fn write_part(&self) -> io::Result<Box<PartWriter>> {
-        let store = self.store.clone();
-        let file = blocking(move || store.shared.folder.temporary()).await?;
+    /// Begins the part with that number. If its size is announced, it must not get more bytes.
+    pub async fn write_part(&self, number: u16, announced: Option<u64>) -> io::Result<Box<PartWriter>> {
+        let (store, assembly) = (self.store.clone(), self.assembly());
+        let (file, slot) = blocking(move || {
+            let slot = assembly.zip(announced).map_or(Ok(None), |(assembly, size)| assembly.take_slot(number, size))?;
+            Ok((store.shared.folder.temporary()?, slot))
+        })
+        .await?;
         let (collected, booking) = (Vec::with_capacity(BLOCK), Booking::new(&self.store.shared));
-        Ok(Box::new(PartWriter { upload: self.clone(), file, hasher: blake3::Hasher::new(), collected, booking }))
+        Ok(Box::new(PartWriter { upload: self.clone(), number, file, slot, hasher: blake3::Hasher::new(), collected, booking }))
     }
 
     /// At most `limit` parts after that number, in order.
@@ -173,20 +203,24 @@ impl Multipart {
 
     /// The bytes of a part. They end with [`io::ErrorKind::InvalidData`] if they are not those that `part` describes.
     pub fn read_part(&self, part: &StoredPart) -> impl Stream<Item = io::Result<Bytes>> + use<> {
-        let (path, size, hash) = (self.dir().join(part.number.to_string()), part.size, part.hash);
-        stream::try_unfold((None, Box::new(blake3::Hasher::new())), move |(file, mut hasher)| {
+        let StoredPart { number, size, hash, offset, .. } = *part;
+        let path = self.dir().join(offset.map_or_else(|| number.to_string(), |_| SHARED.to_owned()));
+        stream::try_unfold(None, move |reader| {
             let path = path.clone();
             blocking(move || {
-                let mut block = vec![0; usize::try_from(size - hasher.count()).unwrap_or(BLOCK).min(BLOCK)];
-                if block.is_empty() {
-                    return if hasher.finalize() == hash.0 { Ok(None) } else { Err(io::ErrorKind::InvalidData.into()) };
-                }
-                let file = file.map_or_else(|| File::open(path), Ok)?;
-                file.read_exact_at(&mut block, hasher.count())?;
-                hasher.update(&block);
-                Ok(Some((Bytes::from(block), (Some(file), hasher))))
+                let mut reader = reader.map_or_else(|| PartReader::open(&path, offset.unwrap_or(0), size, hash), Ok)?;
+                Ok(reader.next_block()?.map(|block| (block, Some(reader))))
             })
         })
+    }
+
+    /// Makes a durable payload of these parts without copying them. `None` if they are not in their predicted places;
+    /// then the caller has to join them.
+    pub async fn assemble(&self, parts: Vec<StoredPart>) -> io::Result<Option<Stored>> {
+        let Some(assembly) = self.assembly() else { return Ok(None) };
+        let (shared, mut booking) = (Arc::clone(&self.store.shared), Booking::new(&self.store.shared));
+        booking.extend(parts.iter().map(|part| part.size).sum()).await?;
+        blocking(move || assembly.finish(&shared, &parts, booking)).await
     }
 
     /// Lets the object that is made from the parts use their share of the node's space, until the result is dropped.
@@ -208,10 +242,15 @@ impl Multipart {
             // A removal that fails halfway has already taken the upload away from its clients.
             if !dir.exists() {
                 store.shared.unfinished.lock().remove(id);
+                store.shared.assemblies.lock().remove(&id);
             }
             removed
         })
         .await
+    }
+
+    fn assembly(&self) -> Option<Arc<Assembly>> {
+        self.store.shared.assemblies.lock().get(&self.id).cloned()
     }
 
     fn dir(&self) -> PathBuf {
@@ -232,21 +271,35 @@ impl PartWriter {
         Ok(self)
     }
 
+    /// Its place among the parts.
+    pub fn number(&self) -> u16 {
+        self.number
+    }
+
     /// The number of bytes written so far.
     pub fn size(&self) -> u64 {
         self.hasher.count() + self.collected.len() as u64
     }
 
-    /// Makes the part durable. It replaces an earlier one of that number.
-    pub async fn finish(mut self: Box<Self>, number: u16, written: WallTime, system_metadata: BTreeMap<String, String>) -> io::Result<()> {
+    /// Makes the part durable. It replaces an earlier one of its number.
+    pub async fn finish(mut self: Box<Self>, written: WallTime, system_metadata: BTreeMap<String, String>) -> io::Result<()> {
         self.booking.extend(self.collected.len() as u64).await?;
         blocking(move || {
             self.spill()?;
-            let (size, hash) = (self.hasher.count(), ContentHash(self.hasher.finalize().into()));
-            let json = serde_json::to_vec(&StoredPart { number, size, written, system_metadata, hash })?;
-            self.file.file.write_all_at(&[&json[..], &(json.len() as u64).to_be_bytes()].concat(), size)?;
-            self.file.keep(&self.upload.dir(), &number.to_string())?;
-            self.upload.store.shared.unfinished.lock().set(self.upload.id, number, size + RECORD_OVERHEAD);
+            let Self { upload, number, file, slot, hasher, .. } = *self;
+            let (size, hash, offset) = (hasher.count(), ContentHash(hasher.finalize().into()), slot.as_ref().map(|slot| slot.offset));
+            let (part, unfinished) = (StoredPart { number, size, written, system_metadata, hash, offset }, &upload.store.shared.unfinished);
+            let json = serde_json::to_vec(&part)?;
+            file.file.write_all_at(&[&json[..], &(json.len() as u64).to_be_bytes()].concat(), part.own_bytes())?;
+            if let Some(slot) = &slot {
+                slot.file.sync_data()?;
+                // From here on a description may name these bytes, even if the next step fails.
+                slot.fill(size, hash);
+                unfinished.lock().add_shared(upload.id, size);
+            }
+            file.keep(&upload.dir(), &number.to_string())?;
+            unfinished.lock().set(upload.id, number, part.own_bytes() + RECORD_OVERHEAD);
+            slot.into_iter().for_each(Slot::advance_hashes);
             Ok(())
         })
         .await
@@ -254,11 +307,40 @@ impl PartWriter {
 
     fn spill(&mut self) -> io::Result<()> {
         let _room = self.upload.store.shared.claim_room(self.collected.len() as u64)?;
+        let (file, offset) = match &self.slot {
+            Some(slot) if self.size() > slot.size => return Err(io::Error::other("a part has more bytes than were announced")),
+            Some(slot) => (&slot.file, slot.offset),
+            None => (&*self.file.file, 0),
+        };
         // A part is read again soon, so it goes through the page cache.
-        self.file.file.write_all_at(&self.collected, self.hasher.count())?;
+        file.write_all_at(&self.collected, offset + self.hasher.count())?;
         self.hasher.update(&self.collected);
         self.collected.clear();
         Ok(())
+    }
+}
+
+impl StoredPart {
+    /// How many of its bytes are in its own file.
+    fn own_bytes(&self) -> u64 {
+        if self.offset.is_some() { 0 } else { self.size }
+    }
+}
+
+impl PartReader {
+    fn open(path: &Path, offset: u64, size: u64, hash: ContentHash) -> io::Result<Self> {
+        Ok(Self { file: File::open(path)?, offset, size, hash, hasher: Box::default() })
+    }
+
+    /// The next bytes; `None` at the end. Fails with [`io::ErrorKind::InvalidData`] instead if they were not the part's.
+    fn next_block(&mut self) -> io::Result<Option<Bytes>> {
+        let mut block = vec![0; usize::try_from(self.size - self.hasher.count()).unwrap_or(BLOCK).min(BLOCK)];
+        if block.is_empty() {
+            return if self.hasher.finalize() == self.hash.0 { Ok(None) } else { Err(io::ErrorKind::InvalidData.into()) };
+        }
+        self.file.read_exact_at(&mut block, self.offset + self.hasher.count())?;
+        self.hasher.update(&block);
+        Ok(Some(block.into()))
     }
 }
 
@@ -270,8 +352,10 @@ pub(super) fn count_unfinished(uploads: &Path) -> io::Result<Unfinished> {
         let dir = uploads.join(id.to_string());
         let Some(plan) = fs::read(dir.join(PLAN)).ok().and_then(|json| serde_json::from_slice::<Plan>(&json).ok()) else { continue };
         unfinished.begin(id, plan.object.bucket.clone(), plan.cost());
+        // The shared file has holes where parts are missing.
+        unfinished.add_shared(id, dir.join(SHARED).metadata().map_or(0, |shared| shared.len().min(shared.blocks() * 512)));
         for part in names_in::<u16>(&dir)?.into_iter().filter_map(|number| describe(&dir.join(number.to_string())).ok()) {
-            unfinished.set(id, part.number, part.size + RECORD_OVERHEAD);
+            unfinished.set(id, part.number, part.own_bytes() + RECORD_OVERHEAD);
         }
     }
     Ok(unfinished)

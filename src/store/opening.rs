@@ -95,6 +95,7 @@ pub(super) fn open(dir: &Path, options: Options, faults: Faults) -> Result<(Arc<
         is_checkpointing: false.into(),
         usage: Mutex::new(usage.unwrap_or_default()),
         unfinished: Mutex::new(at(dir, multipart::count_unfinished(&folder.uploads()))?),
+        assemblies: Mutex::default(),
         recent,
         counted: Mutex::new(Some(summary)),
         hot: Hot::new(options.cache_bytes / 2),

@@ -197,7 +197,7 @@ fn finish_block(shared: &Arc<Shared>, block: &[u8], booking: Booking) -> io::Res
 }
 
 /// Makes the file of a payload durable, with its tree if it has one, and queues its row.
-fn place(
+pub(super) fn place(
     shared: &Arc<Shared>,
     hash: ContentHash,
     sha256: Sha256Digest,

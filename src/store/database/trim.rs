@@ -26,6 +26,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::overlay::Overlay;
+use crate::folder::punch_hole;
 use crate::writer::queue::Request;
 use crate::{INLINE_MAX, Shared, Store, reading, tables};
 
@@ -75,7 +76,7 @@ impl Marks {
         let marks = self.0.lock();
         runs(marks.as_ref().ok_or_else(cancelled)?, blocks, false)
             .into_iter()
-            .try_for_each(|run| punch(file, run.start, run.end - run.start))
+            .try_for_each(|run| punch_hole(file, run.start, run.end - run.start))
     }
 }
 
@@ -93,17 +94,6 @@ fn place(block: u64) -> (usize, u64) {
 
 fn cancelled() -> io::Error {
     io::Error::other("the database was closed")
-}
-
-#[cfg(target_os = "linux")]
-fn punch(file: &File, offset: u64, length: u64) -> io::Result<()> {
-    use rustix::fs::{FallocateFlags, fallocate};
-    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn punch(_: &File, _: u64, _: u64) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// One commit of the database, for a second handle. It marks what is read.

@@ -34,8 +34,10 @@ pub(crate) const TREELESS_MAX: usize = 1 << 20;
 /// Hashes a payload of several groups in one pass, and writes its outboard meanwhile.
 pub(crate) struct TreeHasher<W> {
     outboard: W,
-    /// Groups hashed so far.
+    /// Groups on the stack.
     groups: u64,
+    /// The group after those.
+    open: Box<blake3::Hasher>,
     /// The subtrees that wait for their right siblings; at most 64.
     stack: Vec<ChainingValue>,
 }
@@ -43,16 +45,31 @@ pub(crate) struct TreeHasher<W> {
 impl<W: Write> TreeHasher<W> {
     /// Writes the outboard to `outboard`, which should be buffered.
     pub(crate) fn new(outboard: W) -> Self {
-        Self { outboard, groups: 0, stack: Vec::new() }
+        Self { outboard, groups: 0, open: Box::default(), stack: Vec::new() }
     }
 
-    /// Takes the next groups. Only the last of a payload may be short.
-    pub(crate) fn update(&mut self, groups: &[u8]) -> io::Result<()> {
-        groups.chunks(GROUP).try_for_each(|group| self.group(group))
+    /// Takes the next bytes.
+    pub(crate) fn update(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            if self.open.count() == GROUP as u64 {
+                self.close_group()?;
+            }
+            let room = GROUP - usize::try_from(self.open.count()).map_err(io::Error::other)?;
+            let (head, rest) = bytes.split_at(room.min(bytes.len()));
+            self.open.update(head);
+            bytes = rest;
+        }
+        Ok(())
+    }
+
+    /// The writer of the outboard.
+    pub(crate) fn outboard(&mut self) -> &mut W {
+        &mut self.outboard
     }
 
     /// Returns the hash of the payload and the finished outboard.
     pub(crate) fn finish(mut self) -> io::Result<(ContentHash, W)> {
+        self.close_group()?;
         loop {
             let (left, right) = self.pair()?;
             if self.stack.is_empty() {
@@ -63,16 +80,16 @@ impl<W: Write> TreeHasher<W> {
         }
     }
 
-    fn group(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn close_group(&mut self) -> io::Result<()> {
         let complete = usize::try_from(self.groups.count_ones()).unwrap_or(usize::MAX);
         while self.stack.len() > complete {
             let (left, right) = self.pair()?;
             self.stack.push(merge_subtrees_non_root(&left, &right, Mode::Hash));
         }
-        let mut hasher = blake3::Hasher::new();
-        hasher.set_input_offset(self.groups * GROUP as u64).update(bytes);
-        self.stack.push(hasher.finalize_non_root());
+        self.stack.push(self.open.finalize_non_root());
         self.groups += 1;
+        *self.open = blake3::Hasher::new();
+        self.open.set_input_offset(self.groups * GROUP as u64);
         Ok(())
     }
 
@@ -184,7 +201,9 @@ mod tests {
             for size in [groups * GROUP + 1, groups * GROUP + GROUP / 2, (groups + 1) * GROUP] {
                 let bytes = &bytes[..size.min(bytes.len())];
                 let mut hasher = TreeHasher::new(Vec::new());
-                bytes.chunks(GROUP * (groups % 7 + 1)).for_each(|piece| hasher.update(piece).unwrap());
+                bytes
+                    .chunks(GROUP * (groups % 7) + groups % 3 * 1000 + usize::from(groups % 21 == 0))
+                    .for_each(|piece| hasher.update(piece).unwrap());
                 let (hash, outboard) = hasher.finish().unwrap();
                 let expected = PostOrderMemOutboard::create(bytes, BLOCK);
                 assert_eq!(hash.0, *expected.root.as_bytes(), "{size}");
