@@ -52,12 +52,12 @@ pub(super) struct Wanted {
 }
 
 impl Blobs {
-    /// The record of a blob. If the blob is unknown here, waits a moment, because the record may be on its way.
+    /// The record of a blob. If the blob is unknown here, waits a moment, because another node may be sending it.
     pub async fn record(&self, blob: BlobId) -> Result<Option<Record>, StoreError> {
         let until = Instant::now() + NEWS;
         loop {
             let record = self.store.blob(blob)?;
-            if record.is_some() || Instant::now() >= until {
+            if record.is_some() || self.driver.is_alone() || Instant::now() >= until {
                 return Ok(record);
             }
             sleep(LOOK).await;
