@@ -32,7 +32,7 @@ use gossip_cdn_service::{Error, Service};
 
 use self::may::Target as _;
 pub(crate) use self::watched::Watched;
-use crate::blobs::download::is_set;
+use crate::blobs::download::{self, is_set};
 use crate::buckets::keys::KeyPath;
 use crate::errors::problem;
 
@@ -85,7 +85,12 @@ pub(crate) fn check(request: &HttpRequest, right: Right, resource: Resource<'_>)
 /// Like [`check`], for a request whose answer depends on the stored state of the resource. Passes the read barrier
 /// that the request needs.
 pub(crate) async fn check_fresh(request: &HttpRequest, right: Right, resource: Resource<'_>) -> Result<(), Error> {
-    let exposure = service_of(request)?.authorize_fresh(&principal(request), &freshness(request), right, resource).await?;
+    let (service, principal, freshness) = (service_of(request)?, principal(request), freshness(request));
+    let (exposure, prefetch) = match right == Right::Read && request.method() == Method::GET {
+        true => service.authorize_download(&principal, &freshness, resource, |size| download::only_range(request, size)).await?,
+        false => (service.authorize_fresh(&principal, &freshness, right, resource).await?, None),
+    };
+    prefetch.map(|prefetch| request.extensions_mut().insert(prefetch));
     allow(request, exposure);
     Ok(())
 }

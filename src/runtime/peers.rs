@@ -18,6 +18,7 @@ mod connector;
 mod enrolment;
 pub mod lan;
 mod remote_payload;
+mod remote_reader;
 pub mod reports;
 mod throttle;
 mod transfers;
@@ -54,6 +55,7 @@ pub(crate) use self::connector::Dialer;
 use self::connector::{AnotherNode, url};
 pub use self::enrolment::{EnrolmentError, ask_for_invitation};
 pub use self::remote_payload::RemotePayload;
+pub use self::remote_reader::RemoteReader;
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
 use crate::relays::Routes;
 

@@ -173,6 +173,13 @@ impl Call {
             (On::Object, Some(bucket), Some(key)) => Resource::Object(owner, bucket, key),
             _ => return Err(api_error!(InvalidRequest, "The path does not fit the operation {operation}.")),
         };
+        if operation == "GetObject" {
+            let range_of = |size| s3s::dto::Range::parse(self.header("range")?).ok()?.check(size).ok();
+            let allowed = self.service.authorize_download(&self.principal(), self.freshness(), resource, range_of).await;
+            let (exposure, prefetch) = allowed.map_err(refusal)?;
+            self.prefetch.set(prefetch);
+            return Ok(exposure);
+        }
         if right == Right::Read { self.may_read(resource).await } else { self.may(right, resource) }
     }
 

@@ -64,6 +64,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         is_shared: Cell::new(false),
         buffered: Cell::new(0),
         memory: OnceCell::new(),
+        prefetch: Cell::new(None),
         trailers: Cell::new(None),
         answer: Cell::new(None),
     });

@@ -1,11 +1,11 @@
-//! Forwards a multipart upload request to the node where the upload began. Behind a load balancer, the parts of one
-//! upload may arrive at different nodes.
+//! Forwards a request to the node that has its bytes: that of a multipart upload to the node where the upload began,
+//! and a copy to a node that has the source. Behind a load balancer, the parts of one upload arrive at different nodes.
 //!
 //! This node authorizes the request and then proxies it unchanged. The receiving node verifies the client's signature
 //! again. A request is forwarded at most once, and only to a node of the same owner.
 //!
-//! If that node is down, stopping or starting, the request waits for it, so that an upload survives a restart. Its body
-//! stays unread meanwhile, because it can be sent only once. If the node is forgotten, the upload no longer exists.
+//! If an upload's node is down, stopping or starting, the request waits for it, so that the upload survives a restart.
+//! Its body stays unread meanwhile, because it can be sent only once. If the node is forgotten, so is the upload.
 //!
 //! If that node does not answer a completion, this node looks whether the object is there. So a client can repeat a
 //! completion at any node, even if the first one has died after it succeeded.
@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use actix_web::HttpResponse;
 use actix_web::body::{BodyStream, BoxBody, SizedStream};
-use actix_web::http::header;
+use actix_web::http::{StatusCode, header};
 use actix_web::web::Bytes;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::calls::Target;
-use gossip_cdn_protocol::{NodeId, WallTime};
+use gossip_cdn_protocol::{BlobId, NodeId, WallTime};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::multipart::{UploadId, upload_error};
@@ -79,6 +79,21 @@ pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str
         "The node {node}, which holds this multipart upload, is not responding. Try again, or \
         start a new upload."
     ))
+}
+
+/// Passes a copy on to a node that has the payload of `source`, like [`pass_on`]. Succeeds if this node has to make the
+/// copy itself: no such node runs, or it has refused without an effect, for example because it does not know the key.
+pub(super) async fn to_holder(call: &Call, source: BlobId) -> Result<(), ApiError> {
+    if gossip::caller_of(&call.request).is_some() {
+        return Ok(());
+    }
+    let Some((node, target)) = call.service.own_holder(source).await? else { return Ok(()) };
+    let answer = forward(call, node, target).await.ok_or(Error::Undecided)?;
+    if [StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE, StatusCode::INSUFFICIENT_STORAGE].contains(&answer.status()) {
+        return Ok(());
+    }
+    call.answer.set(Some(answer.map_into_boxed_body()));
+    Err(api_error!(ServiceUnavailable, "The node {node} has answered this request."))
 }
 
 /// The answer of that node; `None` if it gives none, or dies meanwhile.

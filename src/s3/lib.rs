@@ -16,8 +16,9 @@
 //! | `validation`, `access`, `login` | request validation; signatures and access control; failed logins |
 //! | `xml`, `caching` | digests of XML request bodies; what shared caches may store |
 //! | `buckets`, `list` | buckets, and lists of their keys |
-//! | `read`, `write`, `conditions`, `checksums` | objects |
-//! | `multipart`, `completion`, `layout`, `forward` | multipart uploads, here and at other nodes |
+//! | `read`, `write`, `copy`, `conditions`, `checksums` | objects |
+//! | `multipart`, `completion`, `layout` | multipart uploads |
+//! | `forward` | requests that run at the node that has their bytes |
 //! | `errors` | the error codes of S3 |
 
 mod access;
@@ -27,6 +28,7 @@ mod caching;
 mod checksums;
 mod completion;
 mod conditions;
+mod copy;
 mod errors;
 mod forward;
 mod frames;
@@ -53,6 +55,7 @@ use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_server::request;
 use gossip_cdn_service::auth::{Exposure, KnownKey, Principal};
 use gossip_cdn_service::barriers::Freshness;
+use gossip_cdn_service::prefetch::Prefetch;
 use gossip_cdn_service::{Error, Service};
 use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
@@ -86,6 +89,8 @@ struct Call {
     principal: RefCell<Principal>,
     /// How fresh its reads must be, once its sender is known.
     freshness: OnceCell<Freshness>,
+    /// What was fetched for a download while it waited at its barrier.
+    prefetch: Cell<Option<Prefetch>>,
     /// On how many nodes the object that it has written is known to be durable.
     copies: Cell<Option<usize>>,
     /// Who else may see the answer; private until the request is authorized.
@@ -142,7 +147,7 @@ operations! {
     read::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput: Read on Object;
     read::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput: Read on Object;
     write::put_object(PutObjectInput) -> PutObjectOutput: Create on Object;
-    write::copy_object(CopyObjectInput) -> CopyObjectOutput: Create on Object;
+    copy::copy_object(CopyObjectInput) -> CopyObjectOutput: Create on Object;
     write::delete_object(DeleteObjectInput) -> DeleteObjectOutput: Delete on Object;
     write::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput: Delete on PartOfBucket;
     multipart::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput: Create on Object;

@@ -11,7 +11,7 @@ use s3s::{S3Response, dto};
 use super::checksums::{Algorithm, Intake, KIND, Metadata, with_checksum};
 use super::errors::{ApiError, api_error};
 use super::write::{chunks, described, noted_tag};
-use super::{Answer, Call, list, read, timestamp};
+use super::{Answer, Call, copy, list, timestamp};
 
 pub(super) async fn create_multipart_upload(
     call: &Call,
@@ -74,7 +74,7 @@ pub(super) async fn upload_part_copy(call: &Call, input: dto::UploadPartCopyInpu
         Some(Ok(dto::Range::Int { first, last: Some(last) })) if first <= last => Ok(first..last + 1),
         Some(_) => Err(api_error!(InvalidArgument, "The copy source range must have the form bytes=first-last.")),
     };
-    let (_, length, bytes) = read::open_source(call, &copy_source, range_of).await?;
+    let (_, length, bytes) = copy::open_source(call, copy::find_source(call, &copy_source).await?, range_of).await?;
     let intake = Intake::new(call, Some(length), Algorithm::among(&plan.object.system_metadata)).await?;
     let system_metadata = put_part(call, (&bucket, upload, part_number), intake, bytes).await?;
     let result =

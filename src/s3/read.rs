@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::model::object::{HEADERS, TAG};
 use gossip_cdn_protocol::{ContentHash, Payload};
 use gossip_cdn_service::Error;
@@ -58,33 +56,6 @@ pub(super) async fn find(call: &Call, bucket: &str, key: &str, version: Option<&
         return Ok(found);
     }
     call.bucket(bucket).await.and(Err(ApiError::no_key()))
-}
-
-/// The source of a copy.
-async fn source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
-    let dto::CopySource::Bucket { bucket, key, version_id } = source else {
-        return Err(api_error!(NotImplemented, "The source of a copy must be a bucket and a key."));
-    };
-    call.may_read(Resource::Object(call.service.buckets.owner, bucket, key)).await?;
-    find(call, bucket, key, version_id.as_deref()).await
-}
-
-/// Opens the source of a copy, if it meets the conditions of the request. Returns its description, and the length and
-/// the bytes of the range that `range_of` chooses.
-pub(super) async fn open_source(
-    call: &Call,
-    name: &dto::CopySource,
-    range_of: impl Fn(&Payload) -> Result<Range<u64>, ApiError>,
-) -> Result<(Payload, u64, impl Stream<Item = Result<Bytes, ApiError>> + Unpin), ApiError> {
-    let select = |found: &Found| {
-        if !is_modified(call, "x-amz-copy-source-", found)? {
-            return Err(ApiError::precondition());
-        }
-        range_of(&found.payload).map(|range| (range.start, range))
-    };
-    let (found, range, opened) = call.service.read(source(call, name).await?, select).await?;
-    let length = range.end - range.start;
-    Ok((found.payload, length, Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into())))))
 }
 
 /// Evaluates the conditions of a `GET` or `HEAD`, and returns the headers and the range of its answer.
@@ -151,8 +122,8 @@ fn add(headers: &mut HeaderMap, name: &str, value: &str) {
 pub(super) async fn get_object(call: &Call, input: dto::GetObjectInput) -> Answer<dto::GetObjectOutput> {
     let dto::GetObjectInput { bucket, key, version_id, range, part_number, .. } = input;
     let found = find(call, &bucket, &key, version_id.as_deref()).await?;
-    let select = |found: &Found| select(call, found, range, part_number).map(|(headers, range)| (range.start, (headers, range)));
-    let (_, (headers, range), opened) = call.service.read(found, select).await?;
+    let select = |found: &Found| select(call, found, range, part_number).map(|(headers, range)| (range.clone(), (headers, range)));
+    let (_, (headers, range), opened) = call.service.read(found.with(call.prefetch.take()), select).await?;
     call.service.blobs.counts.downloaded_bytes.inc_by(range.end - range.start);
     let body = match opened.at_once(&range) {
         Some(bytes) => s3s::Body::from(bytes).into(),

@@ -45,9 +45,9 @@ pub fn is_s3(request: &HttpRequest) -> bool {
     has_header || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
 }
 
-/// Whether an S3 request is about multipart uploads. Nodes forward only such requests to each other.
+/// Whether an S3 request is a copy, or about multipart uploads. Nodes forward only such requests to each other.
 pub fn may_be_forwarded(request: &HttpRequest) -> bool {
-    parameters(request).any(|(name, _)| name == "uploadId" || name == "uploads")
+    request.headers().contains_key("x-amz-copy-source") || parameters(request).any(|(name, _)| name == "uploadId" || name == "uploads")
 }
 
 /// Refuses what the node does not do, and signatures that do not cover enough.

@@ -1,4 +1,4 @@
-//! Implements the S3 write operations: PutObject, CopyObject, DeleteObject and DeleteObjects.
+//! Implements the S3 write operations: PutObject, DeleteObject and DeleteObjects.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,15 @@ use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::blobs::Arrived;
 use gossip_cdn_service::buckets::RequiredBucket;
 use gossip_cdn_service::{Error, media, objects};
+use gossip_cdn_store::Stored;
 use http1::StatusCode;
 use s3s::{S3Response, dto};
 
 use super::checksums::{Algorithm, FULL, Intake, KIND, Metadata, cut, with_checksum};
 use super::conditions::{Preconditions, unwritten};
 use super::errors::{ApiError, api_error};
-use super::read::{self, check_name};
-use super::{Answer, Call, timestamp};
+use super::read::check_name;
+use super::{Answer, Call};
 
 /// Most keys of one `DeleteObjects`, as in S3.
 const MAX_DELETES: usize = 1000;
@@ -60,7 +61,7 @@ pub(super) fn noted_tag(system_metadata: &Metadata) -> Option<dto::ETag> {
 }
 
 /// Receives and publishes an object. Returns its facts.
-async fn put(
+pub(super) async fn put(
     call: &Call,
     (mut object, media_type): (Object, String),
     mut intake: Intake<'_>,
@@ -72,44 +73,24 @@ async fn put(
     let mut system_metadata = intake.finish()?;
     system_metadata.extend(Algorithm::among(&system_metadata).map(|_| (KIND.to_owned(), FULL.to_owned())));
     object.system_metadata = system_metadata.clone();
+    publish(call, (object, media_type), stored).await.map(|()| system_metadata)
+}
+
+/// Writes the version of an object whose payload is here.
+pub(super) async fn publish(call: &Call, (object, media_type): (Object, String), stored: Stored) -> Result<(), ApiError> {
     let expected = Preconditions::of(call);
     let is_implicit = call.service.settings.buckets.contains(&object.bucket);
     let bucket = if is_implicit { RequiredBucket::CreatedBy(Principal::Admin) } else { RequiredBucket::Existing };
     let arrived = Arrived::of_object(stored, media_type, object, call.principal());
     let written = call.service.buckets.put(arrived, expected.options(call), bucket).await;
     call.copies.set(Some(written.map_err(|error| unwritten(error, expected.tag.is_some()))?.copies));
-    Ok(system_metadata)
+    Ok(())
 }
 
 pub(super) async fn put_object(call: &Call, input: dto::PutObjectInput) -> Answer<dto::PutObjectOutput> {
     let described = described(call, &input.bucket, &input.key).await?;
     let system_metadata = put(call, described, Intake::of_body(call, None).await?, chunks(input.body)).await?;
     Ok(S3Response::new(with_checksum!(system_metadata, PutObjectOutput { e_tag: noted_tag(&system_metadata), ..Default::default() })))
-}
-
-/// Reads the source like an upload. The store keeps equal bytes once, so the copy takes no room.
-pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Answer<dto::CopyObjectOutput> {
-    let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = input;
-    let (mut object, mut media_type) = described(call, &bucket, &key).await?;
-    let keeps_headers = metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE);
-    let (payload, size, bytes) = read::open_source(call, &copy_source, |payload| {
-        if keeps_headers && payload.object.as_ref().is_some_and(|source| source.bucket == bucket && source.key == key) {
-            return Err(api_error!(InvalidRequest, "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."));
-        }
-        Ok(0..payload.size)
-    })
-    .await?;
-    let source = payload.object.unwrap_or_default();
-    if keeps_headers {
-        (object.headers, media_type) = (source.headers.clone(), payload.media_type);
-    }
-    let system_metadata =
-        put(call, (object, media_type), Intake::new(call, Some(size), Algorithm::among(&source.system_metadata)).await?, bytes).await?;
-    let result = with_checksum!(
-        system_metadata,
-        CopyObjectResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()), checksum_type: None }
-    );
-    Ok(S3Response::new(dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
 }
 
 /// Succeeds also if there is no such object, as in S3.

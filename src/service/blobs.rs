@@ -10,8 +10,10 @@
 //! | `write` | the options of a write, deletes, restores, and waiting for replication |
 //! | `names` | the names by which a repeated request takes effect only once |
 //! | `open`, `stream`, `buffers` | downloads, from the local store or from a peer |
+//! | `demand` | when ranges of a payload justify fetching all of it |
 
 mod buffers;
+mod demand;
 mod names;
 mod open;
 mod put;
@@ -26,6 +28,7 @@ use gossip_cdn_server::tasks::Tasks;
 use gossip_cdn_store::Store;
 use prometheus_client::metrics::counter::Counter;
 
+pub(crate) use self::demand::ALWAYS_FETCHED;
 pub use self::open::Opened;
 pub(crate) use self::open::{LOOK, NEWS};
 pub use self::put::Arrived;
@@ -46,6 +49,7 @@ pub struct Blobs {
     pub(crate) barriers: Barriers,
     undecided: names::UndecidedRequests,
     pub(crate) recent: RecentUploads,
+    pub(crate) demand: Arc<demand::ReadDemand>,
     /// The quotas that writes are checked against.
     pub quotas: Quotas,
     /// The counters of the traffic.
@@ -90,6 +94,7 @@ impl Blobs {
             limits,
             undecided: Default::default(),
             recent: RecentUploads::default(),
+            demand: Arc::new(demand::ReadDemand::new()),
             counts: Arc::default(),
         }
     }

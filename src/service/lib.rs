@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`auth`] | authentication and authorization |
 //! | [`quota`] | limits on what a bucket may hold and a key may write |
-//! | [`barriers`] | when a read must first bring the local store up to date |
+//! | [`barriers`], [`prefetch`] | when a read must first bring the local store up to date; what it fetches meanwhile |
 //! | [`read`], [`preconditions`] | finding a version and its bytes; conditional reads |
 //! | [`blobs`] | uploading, deleting and streaming blobs |
 //! | [`buckets`], [`objects`], [`media`] | buckets and their settings; the metadata and media type of an upload |
@@ -32,6 +32,7 @@ pub mod network;
 pub mod objects;
 pub mod pools;
 pub mod preconditions;
+pub mod prefetch;
 pub mod quota;
 pub mod read;
 pub mod readiness;

@@ -4,7 +4,7 @@ use gossip_cdn_protocol::model::calls::Target;
 use gossip_cdn_protocol::model::layout::PlacementStatus;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::rendezvous::{Candidate, suffice};
-use gossip_cdn_protocol::{MemberState, Node, NodeId, Store as _};
+use gossip_cdn_protocol::{BlobId, MemberState, Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;
 
@@ -45,6 +45,16 @@ impl Service {
             live.filter(|id| members.is_own(*id) && only.is_none_or(|only| only == *id)).filter_map(|id| members.target(id)).collect()
         });
         Ok(targets.await?)
+    }
+
+    /// Another live node of this node's owner that has the payload of a blob's winner.
+    pub async fn own_holder(&self, blob: BlobId) -> Result<Option<(NodeId, Target)>, Error> {
+        for holder in self.driver.holders(blob).await?.into_iter().flat_map(|found| found.holders) {
+            if let Some(target) = self.own_nodes(Some(holder.id)).await?.pop() {
+                return Ok(Some((holder.id, target)));
+            }
+        }
+        Ok(None)
     }
 
     /// The state of the node that has a multipart upload. If the request may not wait any longer, any live node counts

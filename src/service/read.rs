@@ -3,8 +3,8 @@
 //! The sources are tried in this order.
 //!
 //! 1. This node's disk, or its remote tier (an external object store behind the disk).
-//! 2. A peer, through this node's cache. The content must fit in the cache, and its first byte must arrive within
-//!    `CACHE_TIMEOUT`.
+//! 2. A peer, through this node's cache. The content must fit in the cache, clients must have asked for a good share of
+//!    it (`blobs::demand`), and its first byte must arrive within `CACHE_TIMEOUT`.
 //! 3. A node that should have a replica. The bytes are passed on: they go to the client without being stored here.
 //! 4. Any member that has a copy, with a longer timeout. The content is stored on this node.
 //! 5. Any member that has a copy, as in 3. This is tried only if this node has no space or its remote tier is failing.
@@ -16,14 +16,17 @@
 //! 7. If no member has the bytes any more, the read starts again with the new version.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::time::Duration;
 
+use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Member, Payload, Record, VersionId};
-use gossip_cdn_runtime::peers::{self, RemotePayload};
+use gossip_cdn_runtime::peers::{self, RemotePayload, RemoteReader};
 use gossip_cdn_store::ReadView;
 use tokio::time::{Instant, sleep};
 
 use crate::blobs::{LOOK, NEWS, Opened};
+use crate::prefetch::Prefetch;
 use crate::{Error, Service};
 
 /// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch may wait behind
@@ -48,6 +51,19 @@ pub struct Found {
     wanted: Option<VersionId>,
     /// The store as of the commit that had this record, so that a concurrent overwrite cannot remove the bytes.
     view: Cell<Option<ReadView>>,
+    prefetch: Option<Prefetch>,
+}
+
+impl Found {
+    /// Lets the read use the bytes that were fetched ahead, if they are those of this version.
+    pub fn with(self, prefetch: Option<Prefetch>) -> Self {
+        Self { prefetch: prefetch.filter(|prefetch| prefetch.hash == self.payload.hash), ..self }
+    }
+
+    /// Ends the read transaction, before a long wait. A concurrent overwrite may then remove the bytes from this node.
+    pub fn release(&self) {
+        self.view.take();
+    }
 }
 
 impl Service {
@@ -59,7 +75,7 @@ impl Service {
             None => record.winner().ok_or(Error::UnknownBlob)?,
         };
         let payload = version.content.payload().ok_or(Error::Deleted(version.id()))?.clone();
-        Ok(Found { blob, version: version.id(), payload, record, wanted, view: Cell::new(Some(view)) })
+        Ok(Found { blob, version: version.id(), payload, record, wanted, view: Cell::new(Some(view)), prefetch: None })
     }
 
     /// Finds the winner of a blob; `None` if the blob is unknown here or deleted.
@@ -74,17 +90,21 @@ impl Service {
     /// the version that it opened. Fails like [`Self::find`] if the blob was deleted meanwhile.
     ///
     /// `select` evaluates the request's conditions and ranges for a version, before that version is opened. It returns
-    /// the offset of the first byte to read, and whatever else the response needs.
+    /// the range that is read first, and whatever else the response needs.
     pub async fn read<T, E: From<Error>>(
         &self,
         mut found: Found,
-        select: impl Fn(&Found) -> Result<(u64, T), E>,
+        select: impl Fn(&Found) -> Result<(Range<u64>, T), E>,
     ) -> Result<(Found, T, Opened), E> {
         let mut restarts = 0;
         loop {
-            let (from, selected) = select(&found)?;
-            let error = match self.open(&found, from).await {
-                Ok(opened) => return Ok((found, selected, opened)),
+            let (range, selected) = select(&found)?;
+            let opened = match found.prefetch.take() {
+                Some(prefetch) => Box::pin(self.open_prefetched(&found, &range, prefetch)).await,
+                None => self.open(&found, &range).await,
+            };
+            let error = match opened {
+                Ok(opened) => return Ok((found, selected, self.blobs.count(opened))),
                 Err(error @ (Error::NoHolder | Error::NoRoom)) if restarts < MAX_RESTARTS => error,
                 Err(error) => return Err(error.into()),
             };
@@ -92,8 +112,8 @@ impl Service {
                 let is_lost = self.health.checker.is_lost(found.blob, found.version, found.payload.clone());
                 return Err(if Box::pin(is_lost).await? { Error::Lost } else { error }.into());
             }
-            if let Ok(opened) = self.pass_on(&found.payload, self.live_members().await?, from).await {
-                return Ok((found, selected, opened));
+            if let Ok(opened) = self.pass_on(&found.payload, self.live_members().await?, &range).await {
+                return Ok((found, selected, self.blobs.count(opened)));
             }
             // The client's access may rest on the old version being public.
             let may_follow = |newer: &Found| newer.payload.is_public || !found.payload.is_public;
@@ -105,7 +125,7 @@ impl Service {
     /// Opens the winner of a blob from its first byte; `None` if the blob is unknown here or deleted.
     pub async fn read_live(&self, blob: BlobId) -> Result<Option<(Found, Opened)>, Error> {
         let Some(found) = self.find_live(blob)? else { return Ok(None) };
-        match self.read(found, |_| Ok((0, ()))).await {
+        match self.read(found, |found| Ok((0..found.payload.size, ()))).await {
             Err(Error::Deleted(_)) => Ok(None),
             read => read.map(|(found, (), opened)| Some((found, opened))),
         }
@@ -132,40 +152,59 @@ impl Service {
         Ok(members.await?)
     }
 
-    /// Opens the payload of a version, to be read from the offset `from` on.
-    async fn open(&self, found: &Found, from: u64) -> Result<Opened, Error> {
+    /// Like [`Self::open`]. It is a miss, even if the bytes have arrived by now.
+    async fn open_prefetched(&self, found: &Found, range: &Range<u64>, prefetch: Prefetch) -> Result<Opened, Error> {
+        let Some(reader) = prefetch.reader_of(range).await else { return self.open(found, range).await.map(Opened::into_miss) };
+        if self.is_to_be_cached(&found.payload, range) {
+            let Payload { hash, size, .. } = found.payload;
+            drop(self.driver.want(Missing { hash, size, key: self.store.key(found.blob) }).await);
+        }
+        Ok(Opened::elsewhere(reader))
+    }
+
+    /// Counts a read of a missing payload, and returns whether to fetch all of it.
+    fn is_to_be_cached(&self, payload: &Payload, range: &Range<u64>) -> bool {
+        self.store.may_cache(payload.size) && (self.store.is_arriving(payload.hash) || self.blobs.demand.justifies_fetch(payload, range))
+    }
+
+    /// Opens the payload of a version, to read `range` first.
+    async fn open(&self, found: &Found, range: &Range<u64>) -> Result<Opened, Error> {
         let Found { blob, version, ref payload, .. } = *found;
         let here = found.view.take().map_or_else(|| self.store.payload(payload.hash), |view| view.payload(payload.hash))?;
         if here.is_none()
             && let Some(keepers) = self.driver.likely_holders(payload.hash, payload.size, version.origin).await?
         {
-            if self.store.may_cache(payload.size)
-                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, self.blobs.open(blob, payload, None, from)).await
+            if self.is_to_be_cached(payload, range)
+                && let Ok(Ok(opened)) = tokio::time::timeout(CACHE_TIMEOUT, self.blobs.open(blob, payload, None, range.start)).await
             {
                 return Ok(opened);
             }
-            if let Ok(opened) = self.pass_on(payload, keepers, from).await {
+            if let Ok(opened) = self.pass_on(payload, keepers, range).await {
                 return Ok(opened);
             }
         }
-        match self.blobs.open(blob, payload, here, from).await {
+        match self.blobs.open(blob, payload, here, range.start).await {
             Err(Error::NoRoom) => {
                 let holders = self.driver.holders(blob).await?.filter(|found| found.version == version).ok_or(Error::NoRoom)?.holders;
-                self.pass_on(payload, holders, from).await
+                self.pass_on(payload, holders, range).await
             }
             Err(Error::RemoteTierUnavailable) => {
                 let (mut holders, me) =
                     (self.driver.holders(blob).await?.ok_or(Error::RemoteTierUnavailable)?.holders, self.store.identity().id);
                 holders.retain(|holder| holder.id != me);
-                self.pass_on(payload, holders, from).await.or(Err(Error::RemoteTierUnavailable))
+                self.pass_on(payload, holders, range).await.or(Err(Error::RemoteTierUnavailable))
             }
             opened => opened,
         }
     }
 
-    pub(crate) async fn pass_on(&self, payload: &Payload, holders: Vec<Member>, from: u64) -> Result<Opened, Error> {
+    /// Opens a payload at other nodes. Reads the first bytes of `range`, because later errors cannot be reported.
+    pub(crate) async fn pass_on(&self, payload: &Payload, holders: Vec<Member>, range: &Range<u64>) -> Result<Opened, Error> {
+        RemoteReader::open(self.remote(payload, holders), range).await.map(Opened::elsewhere).map_err(|_| Error::NoHolder)
+    }
+
+    pub(crate) fn remote(&self, payload: &Payload, holders: Vec<Member>) -> RemotePayload {
         let (peers, head) = (self.peers.clone(), peers::head(&self.store, &self.settings.cluster));
-        let remote = RemotePayload { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size };
-        self.blobs.pass_on(remote, from).await
+        RemotePayload { peers, head, holders, preferred: Default::default(), hash: payload.hash, size: payload.size }
     }
 }

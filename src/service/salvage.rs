@@ -88,7 +88,7 @@ impl Service {
         let Survivor { payload, holder, blob, lost, .. } = survivor;
         let permit = self.blobs.admit(client, payload.size).await?;
         let opened = match holder {
-            Some(holder) => self.pass_on(&payload, vec![holder], 0).await?,
+            Some(holder) => self.pass_on(&payload, vec![holder], &(0..payload.size)).await?,
             None => self.blobs.open(blob, &payload, self.store.payload(payload.hash)?, 0).await?,
         };
         let stored = self.blobs.receive(Box::pin(opened.stream(0..payload.size).map_err(|_| Error::NoHolder))).await?;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreError};
+use gossip_cdn_protocol::{ContentHash, Payload, Sha256Digest, StoreError};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
@@ -80,6 +80,13 @@ impl Store {
     pub fn upload(&self) -> Upload {
         let (shared, booking) = (Arc::clone(&self.shared), Booking::new(&self.shared));
         Upload { shared, size: 0, collected: Vec::new(), loan: None, is_fast: false, booking, spilling: None }
+    }
+
+    /// Takes a payload that is here in place of an upload of the same bytes; `None` if it is not here. Blocks.
+    pub fn reuse(&self, payload: &Payload) -> Result<Option<Stored>, StoreError> {
+        let (&Payload { hash, sha256, size, .. }, generation) = (payload, self.generation());
+        let pin = self.pin(hash);
+        Ok(self.payload(hash)?.filter(|here| here.size() == size).map(|_| Stored { hash, sha256, size, generation, pin }))
     }
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.

@@ -19,7 +19,7 @@ use actix_web::guard::GuardContext;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data, Path, Query};
-use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, get, options, route};
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::store::Store as _;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
@@ -232,8 +232,9 @@ pub(crate) async fn send(
             return Err(Unread::Answered(head(request, service, subject_of(request, found, query, policy, now), started)?));
         }
         let parts = parts_of(request.headers(), &found.payload, conditional::strong_date(&found.record, now))?;
-        Ok((parts.first().map_or(0, |part| part.start), (parts, started.elapsed())))
+        Ok((parts.first().cloned().unwrap_or(0..found.payload.size), (parts, started.elapsed())))
     };
+    let found = found.with(request.extensions_mut().remove());
     let (found, (parts, looked_up), opened) = match service.read(found, select).await {
         Ok(read) => read,
         Err(Unread::Answered(answer)) => return Ok(answer),
@@ -299,6 +300,11 @@ fn answer_digest(answer: &mut HttpResponseBuilder, request: &HttpRequest, payloa
 /// `?download`, `?download=1`; not `?download=false`.
 pub(crate) fn is_set(value: &str) -> bool {
     !matches!(value, "0" | "false" | "no")
+}
+
+/// The range that a request names in a payload of that size, if it names exactly one.
+pub(crate) fn only_range(request: &HttpRequest, size: u64) -> Option<Range<u64>> {
+    if let Selection::Part(part) = select(request.headers().get(header::RANGE)?.to_str().ok()?, size) { Some(part) } else { None }
 }
 
 /// The requested parts; none if the client gets the whole. `dated` is the payload's strong date.

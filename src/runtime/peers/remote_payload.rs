@@ -1,6 +1,6 @@
-//! Streams payloads from other nodes to a client without storing them, for a node that has no free space.
+//! Reads ranges of a payload from other nodes, without storing them.
 //!
-//! Payloads are fetched in ranges. Each range is verified before any of its bytes are sent to the client.
+//! Each range is verified before any of its bytes are returned.
 
 use std::io;
 use std::ops::Range;

@@ -5,8 +5,7 @@
 //!    gives up, the node still continues to search for a peer that has the payload.
 //! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its size differs from
 //!    the size in the record.
-//! 3. If this node has no space for a payload, the payload is passed on from a peer without being stored
-//!    ([`Blobs::pass_on`]).
+//! 3. If a payload is not to be stored here, it is passed on from a peer ([`Opened::is_kept`]).
 //! 4. The first read of a payload after startup verifies its hash. A corrupt payload counts as missing, so it is
 //!    fetched again from another node (read repair).
 
@@ -18,7 +17,7 @@ use futures_util::Stream;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH_BYTES;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, StoreError};
-use gossip_cdn_runtime::peers::RemotePayload;
+use gossip_cdn_runtime::peers::RemoteReader;
 use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -66,37 +65,37 @@ impl Blobs {
 
     /// Opens the payload of one version of a blob, to be read from `from` on. `here` is what the store has of it.
     pub async fn open(&self, blob: BlobId, payload: &Payload, here: Option<PayloadReader>, from: u64) -> Result<Opened, Error> {
-        // A complete payload in memory needs no check.
-        if let Some(PayloadReader::Inline(bytes)) = &here
-            && bytes.len() as u64 == payload.size
-        {
-            self.counts.downloads.inc();
-            return Ok(Opened { source: Source::Memory(bytes.clone()), is_hit: true });
-        }
-        let missing = Missing { hash: payload.hash, size: payload.size, key: self.store.key(blob) };
-        let wanted = Wanted { blobs: self.clone(), missing };
-        let opened = match here {
-            Some(reader) if wanted.is_right(&reader, from).await? => Opened { source: wanted.source(reader)?, is_hit: true },
-            Some(_) | None => Opened { source: wanted.fetch(from).await?, is_hit: false },
+        let wanted =
+            || Wanted { blobs: self.clone(), missing: Missing { hash: payload.hash, size: payload.size, key: self.store.key(blob) } };
+        let (source, is_hit) = match here {
+            // A complete payload in memory needs no check.
+            Some(PayloadReader::Inline(bytes)) if bytes.len() as u64 == payload.size => (Source::Memory(bytes), true),
+            Some(reader) if wanted().is_right(&reader, from).await? => (wanted().source(reader)?, true),
+            Some(_) | None => (wanted().fetch(from).await?, false),
         };
+        Ok(Opened { source, is_hit })
+    }
+
+    /// Counts a download in the metrics.
+    pub(crate) fn count(&self, opened: Opened) -> Opened {
         self.counts.downloads.inc();
         if !opened.is_hit {
             self.counts.downloads_missed.inc();
         }
-        Ok(opened)
-    }
-
-    /// Opens a payload that there is no room for. It is read from `from` on, from other nodes.
-    pub async fn pass_on(&self, remote: RemotePayload, from: u64) -> Result<Opened, Error> {
-        // Read one byte first: errors cannot be reported after the answer has begun.
-        remote.read(from..remote.size.min(from + 1)).await.map_err(|_| Error::NoHolder)?;
-        self.counts.downloads.inc();
-        self.counts.downloads_missed.inc();
-        Ok(Opened { source: Source::Elsewhere(remote), is_hit: false })
+        opened
     }
 }
 
 impl Opened {
+    /// A payload that is passed on from other nodes.
+    pub(crate) fn elsewhere(reader: RemoteReader) -> Self {
+        Self { source: Source::Elsewhere(reader), is_hit: false }
+    }
+
+    pub(crate) fn into_miss(self) -> Self {
+        Self { is_hit: false, ..self }
+    }
+
     /// Whether this node has the payload from now on.
     pub fn is_kept(&self) -> bool {
         !matches!(self.source, Source::Elsewhere(_))

@@ -146,6 +146,12 @@ impl Blobs {
         Ok(upload.finish().await.map_err(Error::of_disk)?)
     }
 
+    /// Takes a payload that is here in place of an upload of the same bytes; `None` if it is not here.
+    pub async fn reuse(&self, payload: &Payload) -> Result<Option<Stored>, Error> {
+        let (store, payload) = (self.store.clone(), payload.clone());
+        Ok(tokio::task::spawn_blocking(move || store.reuse(&payload)).await.map_err(|_| Error::Stopped)??)
+    }
+
     /// Publishes the payloads of one author under `blob`, or each under a new id. The writes run together, so that they
     /// share commits. Objects are published by [`crate::buckets::Buckets::put`].
     pub async fn publish(&self, blob: Option<BlobId>, arrived: Vec<Arrived>, options: WriteOptions) -> Result<Vec<Written>, Error> {

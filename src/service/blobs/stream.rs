@@ -3,7 +3,7 @@
 //! 1. Memory does not grow with the payload. Each reader has one chunk in flight. Chunks start small and grow while the
 //!    reader keeps up: to 128 KiB if the data is in the page cache, or to 1 MiB if it comes from a disk. Chunks from
 //!    this node's disk share [`BUDGET`] until they are sent. A reader that finds it used up gets a small chunk, so many
-//!    slow readers take little memory.
+//!    slow readers take little memory. Chunks from other nodes are read ahead, within a budget of their own.
 //! 2. Data in the page cache is read on the HTTP worker thread. Data that has to come from a disk is read on the
 //!    blocking thread pool.
 //! 3. If a payload has not been read since startup, the blocking pool verifies its bytes before they are sent. If the
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use gossip_cdn_runtime::peers::RemotePayload;
+use gossip_cdn_runtime::peers::RemoteReader;
 use gossip_cdn_store::{Arriving, FirstReading, ReadError, read_if_cached};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
@@ -61,8 +61,8 @@ pub(super) enum Source {
     Unread(FirstReading, Box<Wanted>),
     /// They are arriving from another node, and can be read once they are verified.
     Arriving(Arriving),
-    /// They are at other nodes, and there is no room for them here.
-    Elsewhere(RemotePayload),
+    /// They are at other nodes, and are not stored here.
+    Elsewhere(RemoteReader),
 }
 
 impl Source {
@@ -135,11 +135,7 @@ impl Reader {
                     }
                     continue;
                 }
-                Source::Elsewhere(remote) => {
-                    let remote = remote.clone();
-                    let length = self.length(self.end)? as u64;
-                    break remote.read(self.offset..self.offset + length).await?;
-                }
+                Source::Elsewhere(remote) => break remote.next(self.offset..self.end).await?,
                 Source::Arriving(arriving) => {
                     let verified = arriving.wait_beyond(self.offset).await;
                     let stalled = || io::Error::new(io::ErrorKind::TimedOut, "the transfer of the blob from another node was interrupted");

@@ -278,6 +278,11 @@ impl Arrivals {
 }
 
 impl Store {
+    /// Whether a transfer of the payload is under way.
+    pub fn is_arriving(&self, hash: ContentHash) -> bool {
+        self.shared.arrivals.reader(hash).is_some()
+    }
+
     /// Waits until a transfer of the payload is under way, and returns a reader. Waits for ever if none begins.
     pub async fn next_arriving(&self, hash: ContentHash) -> Arriving {
         let arrivals = &self.shared.arrivals;

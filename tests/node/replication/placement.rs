@@ -2,8 +2,9 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::ops::Range;
 
-use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise};
+use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise, send};
 
 use crate::access::closed::{join, run};
 
@@ -71,6 +72,31 @@ fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
     let path = small.upload("own", &noise(500_000, 101));
     eventually("the upload has displaced the cache, and moved on", || small.placement("kept") == 0);
     assert!(network.nodes[0].get(&path).header("cache-status").ends_with("hit"));
+}
+
+#[test]
+fn ranges_of_a_large_blob_are_passed_on_until_an_eighth_of_it_was_asked_for() {
+    let (network, large) = (Network::placed(1, &[1 << 50, 256 * MIB]), noise(24 << 20, 1));
+    let (path, reader) = (network.nodes[0].upload("large", &large), &network.nodes[1]);
+    network.converge();
+    let read = |range: Range<usize>| {
+        let answer = reader.get_with(&path, &[("Range", &format!("bytes={}-{}", range.start, range.end - 1))]);
+        assert!(answer.body == large[range]);
+    };
+    [5..6, 20_000_000..20_065_536, 1_000_001..3_700_000, large.len() - 9..large.len()].into_iter().for_each(read);
+    let several = reader.get_with(&path, &[("Range", "bytes=0-9,9000000-9000009")]);
+    assert!([0, 9_000_000].iter().all(|at| several.body.windows(10).any(|window| *window == large[*at..at + 10])));
+    assert_eq!(reader.status()["transfers"]["payload_bytes_received"], 0);
+    read(7_000_000..7_500_000);
+    eventually("it is cached", || reader.placement("cached_bytes") == large.len());
+}
+
+#[test]
+fn a_node_without_room_passes_on_a_large_blob_to_more_readers_than_can_read_ahead() {
+    let (network, large) = (Network::placed(1, &[1 << 50, MIB]), noise((12 << 20) + 5, 1));
+    let url = network.nodes[1].url(&network.nodes[0].upload("large", &large));
+    network.converge();
+    std::thread::scope(|scope| (0..6).for_each(|_| _ = scope.spawn(|| assert!(send("GET", &url, &[], None).body == large))));
 }
 
 #[test]

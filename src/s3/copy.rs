@@ -1,0 +1,104 @@
+//! Implements CopyObject, and opens the source of UploadPartCopy.
+//!
+//! A copy is a new record for the payload of its source, so no bytes are read or written. It is published like an
+//! upload whose bytes are here already, which keeps them even if the source is deleted meanwhile. A node that lacks a
+//! large payload forwards the request to one that has it.
+//!
+//! The source is read like an upload only if the copy needs a new checksum, or if no such node takes the request.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
+use gossip_cdn_protocol::Payload;
+use gossip_cdn_protocol::model::object::{Object, TAG, UPLOAD};
+use gossip_cdn_service::Error;
+use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::read::Found;
+use s3s::{S3Response, dto};
+
+use super::checksums::{Algorithm, COMPOSITE, Intake, KIND, Metadata, with_checksum};
+use super::conditions::is_modified;
+use super::errors::{ApiError, api_error};
+use super::read::{find, metadata_of, tag_of};
+use super::write::{described, noted_tag, publish, put};
+use super::{Answer, Call, forward, timestamp};
+
+/// A copy of more bytes is made at a node that has them. A guess: fetching fewer takes no longer than finding that node.
+const FETCHED_MAX: u64 = 1 << 20;
+
+pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Answer<dto::CopyObjectOutput> {
+    let dto::CopyObjectInput { bucket, key, copy_source, metadata_directive, .. } = input;
+    let requested = described(call, &bucket, &key).await?;
+    let keeps_headers = metadata_directive.is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE);
+    let describe = |source: &Payload| match source.object.as_deref().filter(|_| keeps_headers) {
+        Some(object) => (Object { headers: object.headers.clone(), ..requested.0.clone() }, source.media_type.clone()),
+        None => requested.clone(),
+    };
+    let found = find_source(call, &copy_source).await?;
+    if keeps_headers && found.blob == call.service.buckets.id(&bucket, &key) {
+        return Err(api_error!(InvalidRequest, "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."));
+    }
+    let system_metadata = if let Some(system_metadata) = refer_to(call, &found, describe(&found.payload)).await? {
+        system_metadata
+    } else {
+        let (source, size, bytes) = open_source(call, found, |source| Ok(0..source.size)).await?;
+        put(call, describe(&source), Intake::new(call, Some(size), Algorithm::among(metadata_of(&source))).await?, bytes).await?
+    };
+    let result = with_checksum!(
+        system_metadata,
+        CopyObjectResult { e_tag: noted_tag(&system_metadata), last_modified: timestamp(call.now()), checksum_type: None }
+    );
+    Ok(S3Response::new(dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
+}
+
+/// Makes the copy without reading the source, and returns its entity tag and checksum. `None` if it must be read.
+async fn refer_to(call: &Call, source: &Found, (mut object, media_type): (Object, String)) -> Result<Option<Metadata>, ApiError> {
+    let (blobs, mut system_metadata) = (&call.service.blobs, metadata_of(&source.payload).clone());
+    let is_composite = system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE);
+    if Algorithm::of(call)?.is_some_and(|wanted| is_composite || Algorithm::among(&system_metadata) != Some(wanted)) {
+        return Ok(None);
+    }
+    source.release();
+    blobs.check_size(source.payload.size)?;
+    let _permit = blobs.admit(call.client(), 0).await?;
+    let Some(stored) = blobs.reuse(&source.payload).await? else {
+        if source.payload.size > FETCHED_MAX {
+            forward::to_holder(call, source.blob).await?;
+        }
+        return Ok(None);
+    };
+    // Otherwise this write would count as a repeat of that upload's completion, and would not be charged.
+    system_metadata.remove(UPLOAD);
+    object.system_metadata = system_metadata.clone();
+    publish(call, (object, media_type), stored).await?;
+    system_metadata.insert(TAG.to_owned(), tag_of(&source.payload).value().to_owned());
+    Ok(Some(system_metadata))
+}
+
+/// Finds the source of a copy, if it meets the conditions of the request.
+pub(super) async fn find_source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
+    let dto::CopySource::Bucket { bucket, key, version_id } = source else {
+        return Err(api_error!(NotImplemented, "The source of a copy must be a bucket and a key."));
+    };
+    call.may_read(Resource::Object(call.service.buckets.owner, bucket, key)).await?;
+    let found = find(call, bucket, key, version_id.as_deref()).await?;
+    check_conditions(call, &found).map(|()| found)
+}
+
+fn check_conditions(call: &Call, source: &Found) -> Result<(), ApiError> {
+    if is_modified(call, "x-amz-copy-source-", source)? { Ok(()) } else { Err(ApiError::precondition()) }
+}
+
+/// Opens the source of a copy, or a newer version that meets the conditions too. Returns its description, and the
+/// length and the bytes of the range that `range_of` chooses.
+pub(super) async fn open_source(
+    call: &Call,
+    source: Found,
+    range_of: impl Fn(&Payload) -> Result<Range<u64>, ApiError>,
+) -> Result<(Payload, u64, impl Stream<Item = Result<Bytes, ApiError>> + Unpin), ApiError> {
+    let select = |found: &Found| check_conditions(call, found).and_then(|()| range_of(&found.payload)).map(|range| (range.clone(), range));
+    let (found, range, opened) = call.service.read(source, select).await?;
+    let length = range.end - range.start;
+    Ok((found.payload, length, Box::pin(opened.stream(range).map(|chunk| chunk.map_err(|error| Error::Disk(error).into())))))
+}

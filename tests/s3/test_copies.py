@@ -1,0 +1,53 @@
+"""CopyObject, which makes a new record for the bytes of its source."""
+
+import os
+import zlib
+from base64 import b64encode
+
+from nodes import MIB, Node, WithBucket, client, eventually
+
+LARGE = os.urandom(11 * MIB)
+
+
+def moved(node):
+    """The bytes of payloads that a node has fetched."""
+    return node.ask("GET", "/status")["transfers"]["payload_bytes_received"]
+
+
+class Copies(WithBucket):
+    def upload_in_parts(self, node, **more):
+        upload = {**self.at, "UploadId": node.s3.create_multipart_upload(**self.at, **more)["UploadId"]}
+        sent = [node.s3.upload_part(**upload, PartNumber=1 + n, Body=LARGE[n * 6 * MIB :][: 6 * MIB], **more) for n in (0, 1)]
+        parts = [{"PartNumber": 1 + n, "ETag": part["ETag"]} for n, part in enumerate(sent)]
+        return node.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})["ETag"]
+
+    def test_a_copy_keeps_the_tag_and_the_parts_unless_it_gets_a_new_checksum(self):
+        tag = self.upload_in_parts(self.a, ChecksumAlgorithm="CRC32")
+        copied = self.a.s3.copy_object(Bucket=self.bucket, Key="same", CopySource=self.at)["CopyObjectResult"]
+        head = self.b.s3.head_object(Bucket=self.bucket, Key="same", PartNumber=2)
+        self.assertEqual((copied["ETag"], head["ETag"], head["PartsCount"], head["ContentLength"]), (tag, tag, 2, 5 * MIB))
+        copied = self.a.s3.copy_object(Bucket=self.bucket, Key="new", CopySource=self.at, ChecksumAlgorithm="CRC32")["CopyObjectResult"]
+        self.assertEqual(copied["ChecksumCRC32"], b64encode(zlib.crc32(LARGE).to_bytes(4)).decode())
+        self.a.s3.delete_object(**self.at)
+        self.assertTrue(self.read("same") == self.read("new") == LARGE)
+
+    def test_a_rename_at_a_node_without_the_bytes_moves_none_and_survives_the_loss_of_a_holder(self):
+        first = Node("--space", "1TiB")
+        nodes = [first, *(Node("--join", first.ask("POST", "/invitations")["invitation"], "--space", space) for space in ("1TiB", "64MiB"))]
+        eventually(lambda: len(first.ask("GET", "/status")["epoch"]["voters"]) == 3)
+        first.ask("POST", "/-/placement?copies=2")
+        knows_layout = lambda shown: (len(shown["nodes"]), shown["copies"]) == (3, "2")
+        eventually(lambda: all(knows_layout(node.ask("GET", "/-/placement")) for node in nodes))
+        self.b = lacking = nodes[2]
+        first.s3.create_bucket(Bucket=self.bucket)
+        self.upload_in_parts(first)
+        lacking.s3.copy_object(Bucket=self.bucket, Key="renamed", CopySource=self.at)
+        self.refused("PreconditionFailed", lacking.s3.copy_object, Bucket=self.bucket, Key="renamed", CopySource=self.at, IfNoneMatch="*")
+        self.assertEqual(moved(lacking), 0)
+
+        # The other nodes do not know this key, so the node makes the copy itself.
+        client(lacking.url, *lacking.admin_key()).copy_object(Bucket=self.bucket, Key="own", CopySource=self.at)
+        for key in "key", "own":
+            lacking.s3.delete_object(Bucket=self.bucket, Key=key)
+        first.kill()
+        self.assertTrue(self.read("renamed") == LARGE)
