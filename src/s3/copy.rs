@@ -55,12 +55,14 @@ pub(super) async fn copy_object(call: &Call, input: dto::CopyObjectInput) -> Ans
 /// Makes the copy without reading the source, and returns its entity tag and checksum. `None` if it must be read.
 async fn refer_to(call: &Call, source: &Found, (mut object, media_type): (Object, String)) -> Result<Option<Metadata>, ApiError> {
     let (blobs, mut system_metadata) = (&call.service.blobs, metadata_of(&source.payload).clone());
+    source.release();
+    // A copy that will be refused must not make this node fetch its source.
+    blobs.check_size(source.payload.size)?;
+    blobs.quotas.meter(&call.principal(), Some(source.payload.size), || Some(blobs.quotas.demand_of(&object))).await?;
     let is_composite = system_metadata.get(KIND).is_some_and(|kind| kind == COMPOSITE);
     if Algorithm::of(call)?.is_some_and(|wanted| is_composite || Algorithm::among(&system_metadata) != Some(wanted)) {
         return Ok(None);
     }
-    source.release();
-    blobs.check_size(source.payload.size)?;
     let _permit = blobs.admit(call.client(), 0).await?;
     let Some(stored) = blobs.reuse(&source.payload).await? else {
         if source.payload.size > FETCHED_MAX {

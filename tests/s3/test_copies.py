@@ -43,6 +43,8 @@ class Copies(WithBucket):
         self.upload_in_parts(first)
         lacking.s3.copy_object(Bucket=self.bucket, Key="renamed", CopySource=self.at)
         self.refused("PreconditionFailed", lacking.s3.copy_object, Bucket=self.bucket, Key="renamed", CopySource=self.at, IfNoneMatch="*")
+        limited = client(lacking.url, *lacking.issue(f"read,write:{self.bucket}", bytes=MIB))
+        self.refused("QuotaExceeded", limited.copy_object, Bucket=self.bucket, Key="other", CopySource=self.at)
         self.assertEqual(moved(lacking), 0)
 
         # The other nodes do not know this key, so the node makes the copy itself.
