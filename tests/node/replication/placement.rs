@@ -1,8 +1,9 @@
 //! Tests replica placement: only some nodes store each blob, but every node serves it.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::ops::Range;
+use std::time::Duration;
 
 use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise, send};
 
@@ -97,6 +98,20 @@ fn a_node_without_room_passes_on_a_large_blob_to_more_readers_than_can_read_ahea
     let url = network.nodes[1].url(&network.nodes[0].upload("large", &large));
     network.converge();
     std::thread::scope(|scope| (0..6).for_each(|_| _ = scope.spawn(|| assert!(send("GET", &url, &[], None).body == large))));
+}
+
+#[test]
+fn a_passed_on_download_goes_on_after_its_client_has_paused() {
+    let (network, large) = (Network::placed(1, &[1 << 50, MIB]), noise(32 << 20, 1));
+    let (path, reader) = (network.nodes[0].upload("large", &large), &network.nodes[1]);
+    network.converge();
+    let (mut stream, mut answer) = (TcpStream::connect(reader.server.authority()).unwrap(), Vec::new());
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+    (&stream).take(4 * MIB).read_to_end(&mut answer).unwrap();
+    // Chunks that were read ahead are dropped after two seconds.
+    std::thread::sleep(Duration::from_secs(4));
+    stream.read_to_end(&mut answer).unwrap();
+    assert!(answer.ends_with(&large));
 }
 
 #[test]
