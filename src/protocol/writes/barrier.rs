@@ -10,6 +10,7 @@
 //! 3. If the slot was accepted but stays undecided, the node asks the coordinator to close it.
 //! 4. Rounds overlap, so that a reader does not wait for the round trip of an earlier one too. A round that has its
 //!    answers also serves the readers of the earlier rounds, because they came before it began.
+//! 5. Only the newest round repeats its questions, and none overlaps it then. So slow voters get no further load.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
@@ -110,10 +111,10 @@ impl Barriers {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let of_lane = |lane: &Lane| {
-            let rounds = lane.asking.iter().chain(lane.applying.front());
-            let of_rounds = rounds.flat_map(|round| [Some(round.ask_at), round.readers.front().map(|reader| reader.until)]);
+            let of_rounds = lane.asking.back().into_iter().chain(lane.applying.front()).map(|round| Some(round.ask_at));
+            let readers = lane.asking.front().into_iter().chain(lane.applying.front()).map(|round| &round.readers).chain([&lane.waiting]);
             let next_round = (lane.may_overlap() && !lane.waiting.is_empty()).then_some(lane.overlap_at);
-            of_rounds.chain([lane.waiting.front().map(|reader| reader.until), next_round]).flatten().min()
+            of_rounds.chain(readers.map(|readers| Some(readers.front()?.until))).chain([next_round]).flatten().min()
         };
         self.lanes.iter().filter_map(of_lane).min()
     }
@@ -178,7 +179,7 @@ impl Barriers {
 
 impl Lane {
     fn may_overlap(&self) -> bool {
-        (1..MAX_ASKING as usize).contains(&self.asking.len())
+        self.asking.len() < MAX_ASKING as usize && self.asking.back().is_some_and(|newest| newest.tries == 1)
     }
 
     fn begin_again(&mut self) {
@@ -242,11 +243,8 @@ impl Lane {
             return true;
         }
         let now = cx.now.instant;
-        for round in self.asking.iter_mut().filter(|round| round.ask_at <= now) {
-            let usual = round.ask(cx, history, needed, round_trips);
-            if round.tries == 1 {
-                self.overlap_at = now + (usual / MAX_ASKING).clamp(MIN_GAP, REPEAT);
-            }
+        if let Some(newest) = self.asking.back_mut().filter(|newest| newest.ask_at <= now) {
+            self.overlap_at = now + (newest.ask(cx, history, needed, round_trips) / MAX_ASKING).clamp(MIN_GAP, REPEAT);
         }
         false
     }
