@@ -195,7 +195,9 @@ mod tests {
         let member = |(state, address): (_, &str)| MemberResponse { state, address: address.into(), ..MemberResponse::default() };
         let known = Members { members: states.into_iter().zip(["http://a", "http://b", "http://b"]).map(member).collect() };
         let findings = exclusion(standing, &known, true).map_or_else(|| check(standing, &known), |finding| vec![finding]);
-        findings.into_iter().filter(|finding| finding.remedy.is_some()).map(|finding| finding.detail).collect()
+        let problems = Vec::from_iter(findings.into_iter().filter(|finding| finding.verdict != Verdict::Fine));
+        assert!(!problems.is_empty() && problems.iter().all(|finding| finding.remedy.is_some()));
+        problems.into_iter().map(|finding| finding.detail).collect()
     }
 
     #[test]
